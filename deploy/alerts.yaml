@@ -74,7 +74,7 @@ groups:
         expr: raft_replicas_differ == 1
         labels: { severity: critical }
         annotations:
-          summary: The replicas of {{ $labels.job }} differ. Take the node that differs away from its clients, replace no node, and follow docs/compare.md.
+          summary: The replicas of {{ $labels.job }} differ. Replace no node, and follow docs/compare.md.
           runbook: docs/alerts.md#data
 
       # A small state is rebuilt within seconds, but someone must still find the cause. So the alert lasts an hour.

@@ -135,7 +135,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: kv, node: "1", severity: critical }
             exp_annotations:
-              summary: The replicas of kv differ. Take the node that differs away from its clients, replace no node, and follow docs/compare.md.
+              summary: The replicas of kv differ. Replace no node, and follow docs/compare.md.
               runbook: docs/alerts.md#data
 
   - name: the leader changes every minute

@@ -147,6 +147,7 @@ pub use tools::times;
 pub use {
     config::step::Step,
     machine::codec::current_library_version,
+    machine::disk::conversion::IsCancelled,
     machine::disk::damage::{Damage, StateError},
     machine::disk::prefix::split as split_prefix,
     machine::fingerprint::Pacer,

@@ -103,8 +103,10 @@ pub trait Application: 'static {
     /// a migration can be corrected and repeated.
     ///
     /// # Errors
-    /// After an error, the changes are undone and the node logs the error. The cluster switches its version
-    /// nevertheless.
+    /// After an error or a panic, the changes are undone, and **every node stops** until you correct this method. The switch
+    /// is in the log by then, so the old program cannot continue. `testing::check` with `upgrade_from` finds such an error
+    /// before a release. In a new cluster, an error is ignored, because the migrations have not
+    /// created the tables yet. Before library version 4, it is only logged.
     fn version_changed(db: &Connection, from: u32, to: u32) -> Result<(), Error> {
         let _ = (db, from, to);
         Ok(())

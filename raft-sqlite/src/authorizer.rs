@@ -3,6 +3,8 @@
 //! A command must not end the transaction, change the connection, or see anything that differs between nodes: the
 //! layout of the file, and the crate's own tables.
 
+use std::collections::BTreeSet;
+
 use rusqlite::ffi::{SQLITE_ATTACH, SQLITE_DETACH};
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
 
@@ -45,12 +47,57 @@ pub(crate) enum Access {
     Migration,
 }
 
+/// The tables that the statements of a migration change, in lower case.
+#[derive(Default)]
+pub(crate) struct ChangedTables {
+    /// The tables that are created or dropped, or whose rows or indexes change.
+    written: BTreeSet<String>,
+    altered: BTreeSet<String>,
+    renames_table: bool,
+}
+
+impl ChangedTables {
+    fn record(&mut self, action: AuthAction<'_>) {
+        use AuthAction::*;
+
+        match action {
+            Insert { table_name }
+            | Update { table_name, .. }
+            | Delete { table_name }
+            | CreateTable { table_name }
+            | DropTable { table_name }
+            | CreateIndex { table_name, .. }
+            | DropIndex { table_name, .. } => {
+                self.written.insert(table_name.to_ascii_lowercase());
+            }
+            AlterTable { table_name, .. } => {
+                self.altered.insert(table_name.to_ascii_lowercase());
+            }
+            // Only this internal function tells `RENAME TO` from the other forms of `ALTER TABLE`.
+            Function {
+                function_name: "sqlite_rename_table",
+            } => self.renames_table = true,
+            _ => {}
+        }
+    }
+
+    pub(crate) fn can_affect(&self, table: &str) -> bool {
+        self.written.contains(table) || self.altered.contains(table)
+    }
+
+    /// Whether rows can lose their parent rows in `table`.
+    pub(crate) fn can_affect_children_of(&self, table: &str) -> bool {
+        self.written.contains(table) || (self.renames_table && self.altered.contains(table))
+    }
+}
+
 /// The authorizer of one command.
 #[derive(Default)]
 pub(crate) struct Authorizer {
     /// Whether a statement was prepared that changes the schema, or something else that a connection caches.
     pub(crate) may_have_changed_schema: bool,
     pub(crate) has_altered_table: bool,
+    pub(crate) changed_tables: ChangedTables,
     /// Whether the previous request was SQLite's own update of a root page, as in `DROP TABLE`.
     is_moving_root_page: bool,
     last_denial: Option<String>,
@@ -58,6 +105,10 @@ pub(crate) struct Authorizer {
 
 impl Authorizer {
     pub(crate) fn authorize(&mut self, access: Access, request: &AuthContext<'_>) -> Authorization {
+        if access == Access::Migration {
+            self.changed_tables.record(request.action);
+        }
+
         self.decide(access, request).unwrap_or_else(|denial| {
             self.last_denial = Some(denial);
             Authorization::Deny

@@ -38,11 +38,7 @@ async fn query<A: Application>(
     consistency: Consistency,
     encode: EncodeRow,
 ) -> Result<Table, SqlError> {
-    let db = match consistency {
-        Consistency::Linearizable => Db::<A>::new(raft),
-        Consistency::Stale => Db::new(raft).stale(),
-    };
-
+    let db = Db::<A>::for_operator(raft, consistency);
     let read = db.read(move |db| {
         let limit = db.set_limit(Limit::SQLITE_LIMIT_LENGTH, MAX_VALUE_BYTES)?;
         let table = read_table(db, &sql, encode);

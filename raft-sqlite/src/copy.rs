@@ -1,6 +1,7 @@
 //! Copies of the database as ordinary SQLite files: snapshots, backups and first states.
 //!
 //! Invariant: a copy is made by SQLite, so it includes the WAL, and is checked for damage before anything uses it.
+//! It has [checksums](checksum) if its original has them, except for a first state.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -12,7 +13,7 @@ use rusqlite::{Connection, ErrorCode, OpenFlags};
 use tempfile::NamedTempFile;
 
 use crate::pool::Pool;
-use crate::{Error, Migration, damage, ffi, guard, migration, risks, schema};
+use crate::{Error, Migration, checksum, damage, ffi, guard, migration, risks, rules, schema};
 
 pub(crate) type Setup = fn(&Connection) -> rusqlite::Result<()>;
 
@@ -33,29 +34,62 @@ struct Copy {
     /// The connection is declared first, so that it is closed before the file is deleted.
     db: Connection,
     file: NamedTempFile,
+    has_checksums: bool,
+    /// Whether a page had a wrong checksum, which it keeps in the copy.
+    has_damaged_page: bool,
+    has_passed_check: bool,
 }
 
 impl Copy {
-    fn new(pinned: &Connection, folder: &Path) -> Result<Self, Fatal> {
+    /// Copies the database of `pinned`. With checksums, that connection must not be used again.
+    fn new(pinned: &Connection, folder: &Path, has_checksums: bool) -> Result<Self, Fatal> {
         let file = NamedTempFile::new_in(folder)?;
-        let mut db = ffi::open(file.path(), OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+        let mut db = ffi::open_as(
+            file.path(),
+            OpenFlags::SQLITE_OPEN_READ_WRITE,
+            has_checksums,
+        )?;
         // With exclusive locking, SQLite creates no further files, even if the source uses a WAL.
         db.execute_batch(
             "PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF",
         )?;
 
-        copy_pages(pinned, &mut db, || file.as_file().sync_data())?;
+        // Only the check of the copy shows whether a damaged page is in use.
+        let mut copy = || copy_pages(pinned, &mut db, || file.as_file().sync_data());
+        let (copied, has_damaged_page) = if has_checksums {
+            ffi::copy_damaged_pages(copy)
+        } else {
+            (copy(), false)
+        };
+        copied?;
+
         // The copied pages say that the file uses a WAL. A connection must read the file before it can change the
-        // journal mode.
-        db.execute_batch("SELECT 1 FROM sqlite_schema LIMIT 0; PRAGMA journal_mode = OFF")?;
-        Ok(Self { db, file })
+        // journal mode. The check must then read each page from the file, and not from the cache.
+        db.execute_batch(
+            "SELECT 1 FROM sqlite_schema LIMIT 0; PRAGMA journal_mode = OFF; PRAGMA shrink_memory",
+        )?;
+        Ok(Self {
+            db,
+            file,
+            has_checksums,
+            has_damaged_page,
+            has_passed_check: false,
+        })
+    }
+
+    /// Copies the database of a node.
+    fn of_node(pinned: Connection, pool: &Pool, folder: &Path) -> Result<Self, Fatal> {
+        Self::new(&pinned, folder, pool.has_checksums)
     }
 
     /// Checks the copy. Returns the error for any damage that it has, and fails if the check cannot run.
-    fn find_damage(&self, setup: Setup) -> Result<Option<Fatal>, Fatal> {
+    fn find_damage(&mut self, setup: Setup) -> Result<Option<Fatal>, Fatal> {
         setup(&self.db)?;
         match damage::check(&self.db).map_err(damage::classify) {
-            Ok(()) => Ok(None),
+            Ok(()) => {
+                self.has_passed_check = true;
+                Ok(None)
+            }
             Err(finding) if Damage::of(&*finding).is_some() => Ok(Some(finding)),
             Err(error) => Err(error),
         }
@@ -70,6 +104,13 @@ impl Copy {
 
     fn close(self) -> Result<NamedTempFile, Fatal> {
         self.db.close().map_err(|(_, error)| error)?;
+
+        if !self.has_checksums {
+            checksum::mark_as_absent(self.file.as_file())?;
+        } else if self.has_damaged_page && self.has_passed_check {
+            // The damaged pages are not in use, so their content means nothing.
+            checksum::write_all(self.file.as_file(), || Ok(()))?;
+        }
         Ok(self.file)
     }
 }
@@ -94,15 +135,11 @@ pub(crate) fn copy_pages(
 /// still use the snapshot if no node is intact.
 pub(crate) fn write_snapshot(
     pinned: Connection,
-    setup: Setup,
-    folder: &Path,
+    pool: &Pool,
     to: &mut dyn Write,
 ) -> io::Result<()> {
-    let copy = Copy::new(&pinned, folder);
-    drop(pinned);
-
-    let checked = copy.and_then(|copy| {
-        let finding = copy.find_damage(setup)?;
+    let checked = Copy::of_node(pinned, pool, &pool.temporary_folder).and_then(|mut copy| {
+        let finding = copy.find_damage(pool.setup)?;
         // The receiver does not need the records, and no check would find a changed byte in them. After a finding, the
         // copy stays unchanged, because a write could add to the damage.
         if finding.is_none() {
@@ -119,9 +156,9 @@ pub(crate) fn write_snapshot(
     }
 }
 
-/// Returns a checked copy of the database in `file`, without what belongs to its cluster.
-pub(crate) fn prepare_export(file: &Path, pool: &Pool) -> Result<NamedTempFile, Fatal> {
-    let copy = Copy::new(&open_pinned(file)?, &pool.temporary_folder)?;
+/// Returns a checked copy of the database, without what belongs to its cluster.
+pub(crate) fn prepare_export(pool: &Pool) -> Result<NamedTempFile, Fatal> {
+    let mut copy = Copy::of_node(open_pinned(&pool.file)?, pool, &pool.temporary_folder)?;
     if let Some(finding) = copy.find_damage(pool.setup)? {
         return Err(finding);
     }
@@ -139,14 +176,18 @@ pub(crate) fn restore(file: &Path, from: &mut dyn Read) -> Result<(), Fatal> {
         &mut File::create_new(file)?,
     )?;
 
+    // A snapshot of an earlier version has no checksums, whatever its reserved bytes contain.
+    if rules::are_at_least(rules::VERSION_4) && checksum::is_in_snapshot(&File::open(file)?)? {
+        checksum::turn_on(file)?;
+    }
+
     // SQLite compares the length of the file with its header when it reads the schema.
     let db = ffi::open(file, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     Ok(db.execute_batch("SELECT 1 FROM sqlite_schema LIMIT 0")?)
 }
 
-/// Writes a backup, unless the database is damaged and `tolerates_damage` is false.
+/// Writes a backup of the current state, unless the database is damaged and `tolerates_damage` is false.
 pub(crate) fn write_backup(
-    pinned: &Connection,
     pool: &Pool,
     file: &Path,
     tolerates_damage: bool,
@@ -159,8 +200,10 @@ pub(crate) fn write_backup(
     };
 
     let written = write_new_file(file, |folder| {
-        let (finding, copy) = Copy::new(pinned, folder)
-            .and_then(|copy| Ok((copy.find_damage(pool.setup)?, copy)))
+        let (finding, copy) = open_pinned(&pool.file)
+            .map_err(Fatal::from)
+            .and_then(|pinned| Copy::of_node(pinned, pool, folder))
+            .and_then(|mut copy| Ok((copy.find_damage(pool.setup)?, copy)))
             .map_err(damage::classify)
             .inspect_err(&mut report)?;
         let Some(finding) = finding else {
@@ -249,7 +292,7 @@ pub(crate) fn prepare_first_state(
         return Err("it is empty, truncated or not a SQLite database".into());
     }
 
-    let checked = copy_existing(database, folder).and_then(|copy| {
+    let checked = copy_existing(database, folder).and_then(|mut copy| {
         match setup {
             // All nodes get this file, so an index that does not match its table would stop all of them.
             Some(setup) => {
@@ -314,7 +357,7 @@ fn record_applied(db: &Connection, applied: &[Migration]) -> rusqlite::Result<()
 
 fn copy_existing(database: &Path, folder: &Path) -> Result<Copy, Fatal> {
     let error = match open_pinned(database) {
-        Ok(pinned) => return Copy::new(&pinned, folder),
+        Ok(pinned) => return Copy::new(&pinned, folder, false),
         Err(error) => error,
     };
     if !matches!(
@@ -341,5 +384,5 @@ fn copy_existing(database: &Path, folder: &Path) -> Result<Copy, Fatal> {
         &scratch.path().join("db"),
         OpenFlags::SQLITE_OPEN_READ_WRITE,
     )?;
-    Copy::new(&db, folder)
+    Copy::new(&db, folder, false)
 }

@@ -1,16 +1,20 @@
 //! Finds damage in a database, and converts SQLite's errors into the errors with which a node learns of damage.
 //!
-//! SQLite has no checksums, so a changed value is found only if an index also has that value.
+//! In a database without [checksums](crate::checksum), a changed value is found only if an index also has that value.
 
 use std::io;
 
 use raft_actor::{Damage, Fatal};
 use rusqlite::ffi::{
-    SQLITE_CORRUPT, SQLITE_CORRUPT_INDEX, SQLITE_CORRUPT_VTAB, SQLITE_ERROR, SQLITE_NOTADB,
+    SQLITE_CORRUPT, SQLITE_CORRUPT_INDEX, SQLITE_CORRUPT_VTAB, SQLITE_ERROR, SQLITE_IOERR_DATA,
+    SQLITE_NOTADB,
 };
 use rusqlite::{Connection, ErrorCode};
 
-use crate::{Error, ffi, schema};
+use crate::{Error, ffi, schema, stack};
+
+/// Replaces SQLite's text for `SQLITE_IOERR_DATA`, which is "disk I/O error".
+pub(crate) const WRONG_CHECKSUM: &str = "a page of the database has a wrong checksum";
 
 /// Returns the damage that an extended result code reports.
 pub(crate) fn of_code(code: i32) -> Option<Damage> {
@@ -18,7 +22,7 @@ pub(crate) fn of_code(code: i32) -> Option<Damage> {
         // A wrong trigger on a full-text index causes this code on every node.
         (SQLITE_CORRUPT_VTAB, _) => None,
         (SQLITE_CORRUPT_INDEX, _) => Some(Damage::Index),
-        (_, SQLITE_CORRUPT | SQLITE_NOTADB) => Some(Damage::Page),
+        (SQLITE_IOERR_DATA, _) | (_, SQLITE_CORRUPT | SQLITE_NOTADB) => Some(Damage::Page),
         _ => None,
     }
 }
@@ -43,6 +47,7 @@ pub(crate) fn classify(cause: Fatal) -> Fatal {
         None => cause.downcast_ref().and_then(Error::sqlite_code),
     };
     match code.and_then(of_code) {
+        Some(damage) if code == Some(SQLITE_IOERR_DATA) => error(damage, WRONG_CHECKSUM).into(),
         Some(damage) => error(damage, cause).into(),
         None => cause,
     }
@@ -59,12 +64,12 @@ pub(crate) fn of_own_statement(cause: rusqlite::Error) -> Fatal {
 /// Checks all pages, and matches each index against its table. `db` must have the application's functions and
 /// collations, and must not be used for anything else afterwards.
 pub(crate) fn check(db: &Connection) -> Result<(), Fatal> {
-    run_check(db, "integrity_check")
+    stack::run(|| run_check(db, "integrity_check"))
 }
 
 /// Like [`check`], but does not need the application's functions, and does not match the indexes.
 pub(crate) fn check_pages(db: &Connection) -> Result<(), Fatal> {
-    run_check(db, "quick_check")
+    stack::run(|| run_check(db, "quick_check"))
 }
 
 fn run_check(db: &Connection, pragma: &str) -> Result<(), Fatal> {

@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 use raft_actor::errors::CodecError;
 use raft_actor::members::MemberRole;
 use raft_actor::{
-    Committed, Config, Consistency, LogIndex, OnDisk, Propose, ProposeError, Raft, ReadError,
+    Committed, Config, Consistency, LogIndex, OnDisk, Propose, ProposeError, Raft, Read, ReadError,
     TypedRaft,
 };
 use rusqlite::{Connection, Row};
@@ -37,7 +37,9 @@ const READ_ATTEMPTS: usize = 3;
 pub struct Db<A = SqlOnly> {
     raft: Raft,
     shared: Arc<Shared>,
-    is_stale: bool,
+    consistency: Consistency,
+    /// Whether reads also work while the database differs from the majority's.
+    is_for_operator: bool,
     application: PhantomData<fn() -> A>,
 }
 
@@ -90,7 +92,8 @@ impl<A: Application> Db<A> {
         Self {
             raft,
             shared,
-            is_stale: false,
+            consistency: Consistency::Linearizable,
+            is_for_operator: false,
             application: PhantomData,
         }
     }
@@ -108,8 +111,17 @@ impl<A: Application> Db<A> {
     #[must_use]
     pub fn stale(&self) -> Self {
         Self {
-            is_stale: true,
+            consistency: Consistency::Stale,
             ..self.clone()
+        }
+    }
+
+    /// Returns the database of a node for an operator's queries.
+    pub(crate) fn for_operator(raft: Raft, consistency: Consistency) -> Self {
+        Self {
+            consistency,
+            is_for_operator: true,
+            ..Self::new(raft)
         }
     }
 
@@ -187,7 +199,7 @@ impl<A: Application> Db<A> {
     /// Returns a handle whose reads see all acknowledged writes.
     fn current(&self) -> Self {
         Self {
-            is_stale: false,
+            consistency: Consistency::Linearizable,
             ..self.clone()
         }
     }
@@ -324,7 +336,8 @@ impl<A: Application> Db<A> {
         let write = move |tolerates_damage| {
             let pool = Arc::clone(&pool);
             let file = file.clone();
-            self.read(move |db| Ok(copy::write_backup(db, &pool, &file, tolerates_damage)))
+            // The copy needs a connection of its own. As a read, it waits for recent writes and for the WAL.
+            self.read(move |_| Ok(copy::write_backup(&pool, &file, tolerates_damage)))
         };
 
         let Err(failure) = write(false).await? else {
@@ -355,8 +368,9 @@ impl<A: Application> Db<A> {
     }
 
     /// Returns the path of this node's database, for libraries such as sqlx and diesel. The call first waits for recent
-    /// writes, as a read does. Open the file read-only. The path changes when the node receives a snapshot, so call
-    /// this before each read, and open the file again if the path is new.
+    /// writes, as a read does. Open the file read-only. The path changes when the node receives a snapshot or adds
+    /// checksums, so call this before each read, and open the file again if the path is new. Other libraries do not verify the
+    /// [checksums](crate::Sqlite#checksums).
     ///
     /// # Errors
     /// [`Error::Read`] if this node cannot reach a majority in time.
@@ -366,15 +380,9 @@ impl<A: Application> Db<A> {
 
     /// Returns the connections to a database that is recent enough. Any later state of it is recent enough too.
     async fn pool(&self) -> Result<Arc<Pool>, Error> {
-        let consistency = if self.is_stale {
-            Consistency::Stale
-        } else {
-            Consistency::Linearizable
-        };
-
         match self
             .raft
-            .read_handle(consistency)
+            .read_handle(self.consistency)
             .await
             .map_err(Error::Read)?
         {
@@ -387,10 +395,14 @@ impl<A: Application> Db<A> {
         &self,
         read: impl FnOnce(&Sqlite<A>) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let value = if self.is_stale {
-            self.raft.read_stale(read).await
-        } else {
-            self.raft.read(read).await
+        let value = match self.consistency {
+            consistency if self.is_for_operator => {
+                self.raft
+                    .read_for_operator(Read::new(read).consistency(consistency))
+                    .await
+            }
+            Consistency::Linearizable => self.raft.read(read).await,
+            Consistency::Stale => self.raft.read_stale(read).await,
         };
         Ok(value.map_err(Error::Read)?.value)
     }
@@ -480,7 +492,8 @@ impl<A> Clone for Db<A> {
         Self {
             raft: self.raft.clone(),
             shared: Arc::clone(&self.shared),
-            is_stale: self.is_stale,
+            consistency: self.consistency,
+            is_for_operator: self.is_for_operator,
             application: PhantomData,
         }
     }

@@ -105,13 +105,15 @@ impl Error {
         ))
     }
 
-    /// Says what to do instead if a read has tried to write, or needs too much disk space.
+    /// Says what to do instead if a read has tried to write, or needs too much disk space. Also names a wrong
+    /// checksum.
     pub(crate) fn in_read(self) -> Self {
         let text = match self.sqlite_code() {
             Some(ffi::SQLITE_READONLY) => {
                 "attempt to write a readonly database: use `execute` or `transaction`, and `returned_rows` for the rows of RETURNING"
             }
             Some(ffi::SQLITE_FULL) => crate::read_space::TOO_LITTLE_SPACE,
+            Some(ffi::SQLITE_IOERR_DATA) => crate::damage::WRONG_CHECKSUM,
             _ => return self,
         };
 

@@ -1,8 +1,8 @@
 //! The parts of SQLite's C interface that rusqlite does not offer. This is the only module with unsafe code.
 //!
-//! It provides a VFS that differs from the default one in four ways: a command sees the replicated clock, writes are
-//! counted, a thread can sync its writes in parts, and temporary files are in the database's folder, where those
-//! of reads [leave some space](read_space).
+//! It provides a VFS that differs from the default one in five ways: a command sees the replicated clock, writes are
+//! counted, pages can have [checksums](checksum), a thread can sync its writes in parts, and temporary files are in the
+//! database's folder, where those of reads [leave some space](read_space).
 //!
 //! Invariant: SQLite's error log and its conversion to local time are global. The callbacks here change their behaviour
 //! only on a thread that runs a command, so other users of SQLite in the process are not affected.
@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 use rusqlite::{Connection, OpenFlags};
 
-use crate::{guard, read_space, wal};
+use crate::{checksum, damage, guard, read_space, wal};
 
 const VFS_NAME: &CStr = c"raft-actor-sqlite";
 /// The Unix epoch as a Julian day, in milliseconds.
@@ -29,8 +29,14 @@ const NAME_PADDING: usize = 4;
 
 thread_local! {
     static TEMPORARY_FOLDER: RefCell<PathBuf> = RefCell::default();
-    /// The bytes that this thread has written since its last sync, if it has called [`sync_while_writing`].
+    /// The bytes that this thread has written since its last sync, while it runs [`sync_while_writing`].
     static UNSYNCED_BYTES: Cell<Option<u64>> = const { Cell::new(None) };
+    /// Whether the database that this thread is opening has checksums.
+    static OPENS_WITH_CHECKSUMS: Cell<bool> = const { Cell::new(false) };
+    /// The number of damaged pages that this thread has read, while it runs [`copy_damaged_pages`].
+    static COPIED_DAMAGE: Cell<Option<u64>> = const { Cell::new(None) };
+    /// SQLite passes a page as constant, so this copy gets the checksum.
+    static PAGE: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
 /// The copy of the default VFS, and the original.
@@ -43,13 +49,14 @@ struct Vfs {
 /// The data that this VFS stores for each open file, after the data of the default VFS. All zeros is a valid value.
 #[repr(C)]
 struct FileData {
-    /// A copy of the file's methods, with another `xWrite`. The file points to this copy.
+    /// A copy of the file's methods, some of which are replaced. The file points to this copy.
     methods: sqlite3_io_methods,
     base: *const sqlite3_io_methods,
     /// The name of a temporary file, which must stay valid until the file is closed.
     name: [u8; 1024],
     /// Whether this is a temporary file of a read.
     is_limited: bool,
+    has_checksums: bool,
 }
 
 /// Sets the folder in which connections create their temporary files while this thread uses them.
@@ -57,13 +64,37 @@ pub(crate) fn set_temporary_folder(folder: &Path) {
     TEMPORARY_FOLDER.with_borrow_mut(|current| folder.clone_into(current));
 }
 
-/// Makes this thread sync a file whenever it has written [`wal::SYNC_BYTES`].
-pub(crate) fn sync_while_writing() {
+/// Runs `call`, during which this thread syncs a file whenever it has written [`wal::SYNC_BYTES`].
+pub(crate) fn sync_while_writing<T>(call: impl FnOnce() -> T) -> T {
     UNSYNCED_BYTES.set(Some(0));
+    let result = call();
+    UNSYNCED_BYTES.set(None);
+    result
+}
+
+/// Runs `call`, during which a page with a wrong checksum is [marked](checksum::mark_as_damaged) instead of failing the
+/// read. Returns also whether there was such a page. The connection that has read it must not be used again.
+pub(crate) fn copy_damaged_pages<T>(call: impl FnOnce() -> T) -> (T, bool) {
+    COPIED_DAMAGE.set(Some(0));
+    let result = call();
+    (result, COPIED_DAMAGE.take().is_some_and(|pages| pages > 0))
 }
 
 /// Opens a database with the crate's VFS.
 pub(crate) fn open(path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection> {
+    let has_checksums = checksum::is_on(path).map_err(|error| {
+        let code = ffi::Error::new(ffi::SQLITE_CANTOPEN);
+        rusqlite::Error::SqliteFailure(code, Some(error.to_string()))
+    })?;
+    open_as(path, flags, has_checksums)
+}
+
+/// Like [`open`], for a file that has no marker to say whether it has checksums.
+pub(crate) fn open_as(
+    path: &Path,
+    flags: OpenFlags,
+    has_checksums: bool,
+) -> rusqlite::Result<Connection> {
     static INSTALLED: OnceLock<c_int> = OnceLock::new();
     match *INSTALLED.get_or_init(install) {
         ffi::SQLITE_OK => {}
@@ -72,7 +103,16 @@ pub(crate) fn open(path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection
 
     // SQLite would read a relative path that begins with "file:" as a URI.
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    Connection::open_with_flags_and_vfs(path, flags | OpenFlags::SQLITE_OPEN_NO_MUTEX, VFS_NAME)
+
+    // SQLite opens the main file at once. The files that it opens later, as in `VACUUM INTO`, have no checksums.
+    OPENS_WITH_CHECKSUMS.set(has_checksums);
+    let db = Connection::open_with_flags_and_vfs(
+        path,
+        flags | OpenFlags::SQLITE_OPEN_NO_MUTEX,
+        VFS_NAME,
+    );
+    OPENS_WITH_CHECKSUMS.set(false);
+    db
 }
 
 fn install() -> c_int {
@@ -131,6 +171,7 @@ unsafe extern "C" fn open_file(
         let data = file.byte_add(data_offset(&*base)).cast::<FileData>();
         data.write_bytes(0, 1);
         (*data).is_limited = name.is_null() && read_space::is_limited();
+        (*data).has_checksums = flags & ffi::SQLITE_OPEN_MAIN_DB != 0 && OPENS_WITH_CHECKSUMS.get();
 
         if name.is_null()
             && let Some(path) = temporary_path()
@@ -152,8 +193,13 @@ unsafe extern "C" fn open_file(
                 xWrite: Some(write_file),
                 ..*methods
             };
-            if (*data).is_limited {
-                // From version 3 on, a sort allocates its files in advance, without `xWrite`, to map them into memory.
+            if (*data).has_checksums {
+                (*data).methods.xRead = Some(read_checked);
+                (*data).methods.xWrite = Some(write_checked);
+                (*data).methods.xDeviceCharacteristics = Some(characteristics_of_checked);
+            }
+            if (*data).is_limited || (*data).has_checksums {
+                // From version 3 on, SQLite can map a file into memory, which bypasses `xRead` and `xWrite`.
                 (*data).methods.iVersion = methods.iVersion.min(2);
             }
             (*file).pMethods = data.cast();
@@ -198,6 +244,77 @@ unsafe extern "C" fn write_file(
 
     guard::on_write(len as u64, code);
     code
+}
+
+unsafe extern "C" fn read_checked(
+    file: *mut sqlite3_file,
+    bytes: *mut c_void,
+    len: c_int,
+    offset: i64,
+) -> c_int {
+    // SAFETY: Only `open_file` installs this method, in the `FileData` to which `pMethods` points. The arguments are
+    // passed on unchanged.
+    let code = unsafe {
+        match (*(*(*file).pMethods.cast::<FileData>()).base).xRead {
+            Some(read) => read(file, bytes, len, offset),
+            None => ffi::SQLITE_IOERR,
+        }
+    };
+    let is_filled = matches!(code, ffi::SQLITE_OK | ffi::SQLITE_IOERR_SHORT_READ);
+    if !is_filled || (len as usize) < checksum::MIN_PAGE_BYTES {
+        return code;
+    }
+
+    // SAFETY: The default VFS has filled all `len` bytes, with zeros beyond the end of the file.
+    let page = unsafe { std::slice::from_raw_parts_mut(bytes.cast::<u8>(), len as usize) };
+    if checksum::is_intact(page, offset as u64) {
+        return code;
+    }
+
+    if let Some(pages) = COPIED_DAMAGE.get() {
+        COPIED_DAMAGE.set(Some(pages + 1));
+        checksum::mark_as_damaged(page);
+        return ffi::SQLITE_OK;
+    }
+
+    // The command must fail even if SQLite goes on without this page.
+    guard::on_log(ffi::SQLITE_IOERR_DATA, damage::WRONG_CHECKSUM);
+    ffi::SQLITE_IOERR_DATA
+}
+
+unsafe extern "C" fn write_checked(
+    file: *mut sqlite3_file,
+    bytes: *const c_void,
+    len: c_int,
+    offset: i64,
+) -> c_int {
+    if (len as usize) < checksum::MIN_PAGE_BYTES {
+        return ffi::SQLITE_IOERR_WRITE;
+    }
+
+    // A connection can be closed while its thread ends.
+    let mut page = PAGE.try_with(RefCell::take).unwrap_or_default();
+    page.clear();
+    // SAFETY: SQLite passes `len` bytes.
+    page.extend_from_slice(unsafe { std::slice::from_raw_parts(bytes.cast(), len as usize) });
+    checksum::update(&mut page, offset as u64);
+
+    // SAFETY: `file` is a file of this VFS, and `page` has `len` bytes.
+    let code = unsafe { write_file(file, page.as_ptr().cast(), len, offset) };
+    let _ = PAGE.try_with(|kept| kept.replace(page));
+    code
+}
+
+/// Makes SQLite read whole pages. It would otherwise read long values in parts, which cannot be verified.
+unsafe extern "C" fn characteristics_of_checked(file: *mut sqlite3_file) -> c_int {
+    // SAFETY: Only `open_file` installs this method, in the `FileData` to which `pMethods` points.
+    let all = unsafe {
+        match (*(*(*file).pMethods.cast::<FileData>()).base).xDeviceCharacteristics {
+            Some(characteristics) => characteristics(file),
+            None => 0,
+        }
+    };
+    all & !ffi::SQLITE_IOCAP_SUBPAGE_READ
 }
 
 unsafe extern "C" fn current_time(vfs: *mut sqlite3_vfs, time: *mut i64) -> c_int {
@@ -298,6 +415,20 @@ pub(crate) fn has_moved(db: &Connection) -> bool {
         )
     };
     has_moved != 0
+}
+
+/// Makes `VACUUM INTO` reserve at least `bytes` at the end of each page.
+pub(crate) fn reserve_bytes(db: &Connection, bytes: usize) {
+    let mut bytes = bytes as c_int;
+    // SAFETY: The handle is valid, and this request reads and writes one `int`.
+    unsafe {
+        ffi::sqlite3_file_control(
+            db.handle(),
+            c"main".as_ptr(),
+            ffi::SQLITE_FCNTL_RESERVE_BYTES,
+            (&raw mut bytes).cast(),
+        )
+    };
 }
 
 /// Removes the modules for virtual tables that have these names.

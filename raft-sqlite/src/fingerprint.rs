@@ -16,7 +16,7 @@ use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
 use crate::pool::Pool;
-use crate::{copy, damage, schema::quote};
+use crate::{copy, damage, schema::quote, stack};
 
 /// The part for the schema. No table can have this name.
 const SCHEMA: &str = "sqlite_schema";
@@ -51,7 +51,7 @@ pub(crate) fn pin(pool: Arc<Pool>) -> Result<FingerprintWriter, Fatal> {
     Ok(Box::new(move |to| {
         let result = check(for_check, &wal, to.pacer()).and_then(|()| {
             (wal.pool.setup)(&db)?;
-            Scan::new(&db, to, Some(&wal)).add_database()
+            stack::run(|| Scan::new(&db, to, Some(&wal)).add_database())
         });
         drop(db);
         drop(pin);
@@ -62,7 +62,7 @@ pub(crate) fn pin(pool: Arc<Pool>) -> Result<FingerprintWriter, Fatal> {
 /// Returns the fingerprint of a database that nothing writes to.
 pub(crate) fn of(db: &Connection) -> Result<Fingerprint, Fatal> {
     let mut fingerprint = Fingerprint::default();
-    Scan::new(db, &mut fingerprint, None).add_database()?;
+    stack::run(|| Scan::new(db, &mut fingerprint, None).add_database())?;
     Ok(fingerprint)
 }
 

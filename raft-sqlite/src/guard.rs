@@ -19,9 +19,9 @@ use rusqlite::Connection;
 use rusqlite::ffi::{self as codes, SQLITE_OK};
 use rusqlite::hooks::{Action, AuthContext, Authorization};
 
-use crate::authorizer::{Access, Authorizer};
+use crate::authorizer::{Access, Authorizer, ChangedTables};
 use crate::functions::Random;
-use crate::{Error, damage, ffi};
+use crate::{Error, damage, ffi, stack};
 
 /// The limits for one command. Only the steps of SQLite's virtual machine are the same on every node.
 const MAX_STEPS: u64 = 100_000_000;
@@ -182,7 +182,7 @@ pub(crate) fn run<T>(
         ..Running::default()
     }));
 
-    let result = catch_unwind(AssertUnwindSafe(code)).unwrap_or_else(|panic| {
+    let result = stack::run(|| catch_unwind(AssertUnwindSafe(code))).unwrap_or_else(|panic| {
         let text = panic
             .downcast_ref::<&str>()
             .copied()
@@ -224,6 +224,12 @@ pub(crate) fn may_have_changed_schema() -> bool {
 
 pub(crate) fn has_altered_table() -> bool {
     with_running(|running| running.authorizer.has_altered_table).unwrap_or(false)
+}
+
+/// Returns the tables that the statements change which the running migration has prepared since the last call.
+pub(crate) fn take_changed_tables() -> ChangedTables {
+    with_running(|running| std::mem::take(&mut running.authorizer.changed_tables))
+        .unwrap_or_default()
 }
 
 /// Returns the time of day of the running command, or `None` if this thread runs none.

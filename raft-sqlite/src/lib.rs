@@ -32,13 +32,16 @@
 
 mod application;
 mod authorizer;
+mod checksum;
 mod clock;
 mod command;
+mod compact;
 mod console;
 mod copy;
 mod damage;
 mod db;
 mod error;
+mod expressions;
 mod ffi;
 mod fingerprint;
 mod functions;
@@ -54,9 +57,10 @@ mod pool;
 mod read_space;
 mod reader;
 mod risks;
+mod rules;
 mod schema;
 mod schema_check;
-mod shrink;
+mod stack;
 mod statement;
 #[cfg(test)]
 mod tests;

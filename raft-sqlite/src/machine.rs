@@ -3,7 +3,8 @@
 //! A transaction across batches would write fewer pages. But other connections would miss acknowledged writes, an idle
 //! node would need a timer to commit, and a rollback would have to repeat many batches.
 //!
-//! The state folder contains the database `db`, and the folder `copies` for snapshots and temporary files.
+//! The state folder contains the database `db`, the marker of its [checksums](checksum), and the folder `copies` for
+//! snapshots and temporary files.
 //!
 //! Invariant: a batch keeps its applied commands until the commit. If a later command makes SQLite roll back the whole
 //! transaction, the batch repeats the earlier commands, so that only the later command is refused.
@@ -17,8 +18,8 @@ use std::sync::Arc;
 
 use raft_actor::monitoring::HealthWarning;
 use raft_actor::{
-    ApplyError, Damage, DiskStateMachine, EntryContext, Fatal, FingerprintWriter, LogIndex, Record,
-    SnapshotWriter, damaged_database,
+    ApplyError, Damage, DiskStateMachine, EntryContext, Fatal, FingerprintWriter, IsCancelled,
+    LogIndex, Record, SnapshotWriter, damaged_database,
 };
 
 use crate::authorizer::Access;
@@ -29,8 +30,8 @@ use crate::pool::Pool;
 use crate::wal::WalCopier;
 use crate::writer::{Outcome, Writer};
 use crate::{
-    Application, Connection, Context, Error, Reader, SqlOnly, console, copy, ffi, fingerprint,
-    math, migration, schema, schema_check, shrink, statement,
+    Application, Connection, Context, Error, Reader, SqlOnly, checksum, compact, console, copy,
+    ffi, fingerprint, math, migration, rules, schema, schema_check, statement,
 };
 
 const DATABASE: &str = "db";
@@ -149,7 +150,10 @@ impl<A: Application> Sqlite<A> {
         fs::create_dir_all(&copies)?;
         ffi::set_temporary_folder(&copies);
 
-        let mut writer = Writer::open(&file, A::setup, &options.initial_schema)?;
+        checksum::remove_stray_marker(&file)?;
+        let has_checksums = checksum::is_on(&file)?;
+        let mut writer =
+            Writer::open(&file, A::setup, &options.initial_schema).map_err(classify)?;
         tracing::info!(
             "opened {} with SQLite {}",
             file.display(),
@@ -162,10 +166,10 @@ impl<A: Application> Sqlite<A> {
             );
         }
 
-        let pool = Arc::new(Pool::new(file, copies, setup_for_reads::<A>));
+        let pool = Arc::new(Pool::new(file, has_checksums, copies, setup_for_reads::<A>));
         if options.shrinks {
             // `WalCopier::start` then copies the WAL, which truncates the file.
-            match shrink::shrink(&mut writer.db, &pool) {
+            match compact::shrink(&mut writer.db, &pool) {
                 Ok(()) => tracing::info!("removed the unused space from the database"),
                 Err(error) => tracing::warn!("cannot shrink the database: {error}"),
             }
@@ -193,7 +197,7 @@ pub(crate) fn setup_for_reads<A: Application>(db: &Connection) -> rusqlite::Resu
 
 /// Whether the entry that is being applied can use the math functions.
 fn has_math() -> bool {
-    raft_actor::current_library_version() >= math::FIRST_LIBRARY_VERSION
+    rules::are_at_least(rules::VERSION_3)
 }
 
 impl<A> Drop for Sqlite<A> {
@@ -426,19 +430,28 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
     }
 
     fn commit(batch: Batch<'_, A>, record: &Record) -> Result<(), Fatal> {
-        batch.machine.writer.commit(record).map_err(classify)
+        let Sqlite { writer, wal, .. } = &mut *batch.machine;
+        let surplus = wal.find_surplus(&writer.db).map_err(classify)?;
+        writer.commit(record).map_err(classify)?;
+
+        if let Some(surplus) = surplus
+            && let Err(error) = wal.cut_off(surplus, &writer.db)
+        {
+            tracing::warn!(
+                "cannot shrink the database's WAL after a large write was undone: {error}"
+            );
+        }
+        Ok(())
     }
 
     fn snapshot(&self) -> Result<SnapshotWriter, Fatal> {
         let pinned = copy::open_pinned(&self.file()).map_err(of_own_statement)?;
-        let copies = self.folder.join(COPIES);
-        Ok(Box::new(move |to| {
-            copy::write_snapshot(pinned, setup_for_reads::<A>, &copies, to)
-        }))
+        let pool = Arc::clone(&self.pool);
+        Ok(Box::new(move |to| copy::write_snapshot(pinned, &pool, to)))
     }
 
     fn export(&self) -> Result<SnapshotWriter, Fatal> {
-        let copy = copy::prepare_export(&self.file(), &self.pool)?;
+        let copy = copy::prepare_export(&self.pool)?;
         Ok(Box::new(move |to| {
             io::copy(&mut copy.reopen()?, to).map(drop)
         }))
@@ -475,6 +488,16 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
             )));
         }
         Ok(())
+    }
+
+    fn lacks_checksums(&self) -> bool {
+        !self.pool.has_checksums
+    }
+
+    fn convert(&self, empty: &Path, is_cancelled: &IsCancelled) -> Result<(), Fatal> {
+        ffi::set_temporary_folder(&self.pool.temporary_folder);
+        let to = std::path::absolute(empty.join(DATABASE))?;
+        compact::convert(&self.pool, &to, is_cancelled).map_err(classify)
     }
 
     fn take_damage(&self) -> Option<Damage> {
@@ -561,7 +584,7 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
 
     fn version_changed(batch: &mut Batch<'_, A>, from: u32, to: u32) -> Result<(), Fatal> {
         let entry = EntryContext::new(LogIndex::ZERO, raft_actor::Term(0), 0);
-        Self::version_changed_at(batch, entry, from, to)
+        Self::version_changed_at(batch, entry, from, to, false)
     }
 
     fn version_changed_at(
@@ -569,6 +592,7 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
         entry: EntryContext,
         from: u32,
         to: u32,
+        is_new_cluster: bool,
     ) -> Result<(), Fatal> {
         batch.machine.version = to;
 
@@ -576,7 +600,24 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
         // that each switch gets different random numbers.
         let at = EntryContext::new(LogIndex::ZERO, raft_actor::Term(to.into()), 0)
             .with_unix_time(entry.unix_time_ms());
-        if let Err(error) = batch.run(at, None, Work::VersionSwitch { from })? {
+        let Err(error) = batch.run(at, None, Work::VersionSwitch { from })? else {
+            return Ok(());
+        };
+
+        // A new cluster switches before its first migration, so the tables that this expects may be missing.
+        let has_tables =
+            schema::has_user_tables(&batch.machine.writer.db).map_err(of_own_statement)?;
+        if is_new_cluster || !has_tables {
+            tracing::debug!(
+                "there is nothing to migrate to version {to}, and `version_changed` was {error}"
+            );
+        } else if rules::are_at_least(rules::VERSION_4) {
+            return Err(format!(
+                "cannot migrate the data from version {from} to {to}, because `version_changed` was {error}. It has \
+                 changed nothing, and runs again at the next start"
+            )
+            .into());
+        } else {
             tracing::error!(
                 "the cluster has switched to version {to}, but `version_changed` was {error}"
             );

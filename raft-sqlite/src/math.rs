@@ -1,7 +1,7 @@
 //! SQLite's math functions, which the bundled SQLite lacks.
 //!
 //! Invariant: a command can use only the functions whose results IEEE 754 defines exactly, and only from library version
-//! [`FIRST_LIBRARY_VERSION`] on. The results of the others depend on the system's math library.
+//! library version 3 on. The results of the others depend on the system's math library.
 
 use std::collections::HashSet;
 
@@ -9,7 +9,6 @@ use rusqlite::Connection;
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::{Value, ValueRef};
 
-pub(crate) const FIRST_LIBRARY_VERSION: u32 = 3;
 pub(crate) const NEEDS_UPGRADE: &str = "commands need library version 3 for it. Upgrade all nodes, and run `raftctl upgrade` if `automatic_upgrade` is off";
 
 #[derive(Clone, Copy)]

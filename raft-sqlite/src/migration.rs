@@ -2,10 +2,11 @@
 //!
 //! The table `raft_migrations` has the checksum of each applied migration, by its position in the list.
 //!
-//! Invariant: [`apply_all`] never changes, because old logs must replay with the same results. The submodules run on the
-//! sender, and decide what is proposed.
+//! Invariant: [`apply_all`] changes only with a library version, because old logs must replay with the same results. Apart
+//! from [`orphans`], the submodules run on the sender, and decide what is proposed.
 
 mod folder;
+pub(crate) mod orphans;
 mod other_tools;
 pub(crate) mod plan;
 mod script;
@@ -15,6 +16,7 @@ use rusqlite::{Batch, Connection};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use self::orphans::OrphanCheck;
 use crate::{Error, guard, schema, statement};
 
 /// A script that changes the schema or the rows once. [`Db::migrate`](crate::Db::migrate) applies a list of them.
@@ -92,9 +94,7 @@ pub(crate) fn create_table(db: &Connection) -> rusqlite::Result<()> {
 
 /// Marks an imported database that has tables, but no known record of the migrations that have created them.
 pub(crate) fn mark_if_unknown(db: &Connection) -> Result<(), Error> {
-    let has_tables = schema::tables(db)?
-        .iter()
-        .any(|name| !name.starts_with("raft_"));
+    let has_tables = schema::has_user_tables(db)?;
     let has_record = schema::has_table(db, "raft_migrations")?
         || !other_tools::OtherRecords::read(db)?.tables.is_empty();
     if has_tables && !has_record {
@@ -133,36 +133,34 @@ pub(crate) fn apply_all(db: &Connection, migrations: &[ProposedMigration]) -> Re
     }
     let new = &migrations[applied.len()..];
 
-    let before = schema::count_orphans(db)?;
+    let mut orphans = OrphanCheck::begin(db)?;
     for migration in new {
         let Some(sql) = &migration.sql else {
             return Err(Error::refuse(
                 "the command lacks the text of a new migration",
             ));
         };
-        run_script(db, sql).map_err(|error| error.at(&format!("migration {}", migration.name)))?;
+        run_script(db, sql, || orphans.before_statement(db))
+            .map_err(|error| error.at(&format!("migration {}", migration.name)))?;
         record(db, migration)?;
     }
 
     // One migration may break foreign keys that a later migration repairs.
-    let after = schema::count_orphans(db)?;
-    if after.count > before.count
-        && let Some(table) = after.last_table
-    {
-        return Err(Error::refuse(format!(
-            "the migrations leave rows that violate a foreign key, for example in the table {table}. Foreign keys are \
-             off in a migration, so delete or update the child rows explicitly"
-        )));
-    }
-
+    orphans.finish(db)?;
     Ok(new.len())
 }
 
-/// Runs each statement to its end. `execute_batch` would stop at the first row.
-pub(crate) fn run_script(db: &Connection, sql: &str) -> Result<(), Error> {
+/// Runs each statement to its end. `execute_batch` would stop at the first row. `on_prepared` is called before each
+/// statement runs.
+pub(crate) fn run_script(
+    db: &Connection,
+    sql: &str,
+    mut on_prepared: impl FnMut() -> rusqlite::Result<()>,
+) -> Result<(), Error> {
     statement::check_text(sql)?;
     let mut statements = Batch::new(db, sql);
     while let Some(mut statement) = statements.next()? {
+        on_prepared()?;
         let mut rows = statement.query([])?;
         while rows.next()?.is_some() {}
     }

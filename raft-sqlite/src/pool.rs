@@ -10,7 +10,7 @@ use raft_actor::Damage;
 use rusqlite::{Connection, OpenFlags};
 
 use crate::authorizer::authorize_read;
-use crate::{Error, damage, ffi, math, read_space};
+use crate::{Error, damage, ffi, math, read_space, stack};
 
 /// The number of reads that can run at the same time. Further reads wait.
 pub(crate) const MAX_READS: usize = 8;
@@ -21,6 +21,7 @@ const MAX_PINNED: usize = 64;
 pub(crate) struct Pool {
     pub(crate) file: PathBuf,
     pub(crate) wal: PathBuf,
+    pub(crate) has_checksums: bool,
     pub(crate) temporary_folder: PathBuf,
     pub(crate) setup: fn(&Connection) -> rusqlite::Result<()>,
     /// Each running fingerprint holds a clone. The WAL cannot be copied into the database while a fingerprint runs.
@@ -54,6 +55,7 @@ impl State {
 impl Pool {
     pub(crate) fn new(
         file: PathBuf,
+        has_checksums: bool,
         temporary_folder: PathBuf,
         setup: fn(&Connection) -> rusqlite::Result<()>,
     ) -> Self {
@@ -71,6 +73,7 @@ impl Pool {
         Self {
             file,
             wal: wal.into(),
+            has_checksums,
             temporary_folder,
             setup,
             pins: Arc::default(),
@@ -178,7 +181,11 @@ impl Pool {
     }
 
     fn open(&self) -> rusqlite::Result<Connection> {
-        let mut db = ffi::open(&self.file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        let mut db = ffi::open_as(
+            &self.file,
+            OpenFlags::SQLITE_OPEN_READ_ONLY,
+            self.has_checksums,
+        )?;
         db.set_prepared_statement_cache_capacity(128);
 
         (self.setup)(&db)?;
@@ -245,7 +252,7 @@ impl Lease {
             }
             read_space::limit(|| read(db)).map_err(Error::in_read)
         };
-        self.pool.watch(run())
+        self.pool.watch(stack::run(run))
     }
 }
 

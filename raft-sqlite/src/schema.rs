@@ -3,6 +3,7 @@
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OptionalExtension as _};
 
+use crate::expressions::Expressions;
 use crate::{Error, guard};
 
 /// Finds a table in which `CREATE TABLE … AS` has invented a random name for the sixth column of the same name.
@@ -15,11 +16,6 @@ const RESERVED_PARENT: &str = r#"SELECT s.name FROM main.sqlite_schema s, pragma
 /// Finds a table that was renamed to `raft_migrations`.
 const FOREIGN_MIGRATIONS: &str = "SELECT name FROM main.sqlite_schema
     WHERE lower(name) = 'raft_migrations' AND sql NOT LIKE '%checksum BLOB NOT NULL)'";
-/// Finds the tables that have a generated column, a partial index or an index on an expression.
-const TABLES_WITH_EXPRESSIONS: &str = "SELECT s.name FROM main.sqlite_schema s WHERE s.type = 'table' AND s.rootpage > 0
-    AND (EXISTS (SELECT 1 FROM pragma_table_xinfo(s.name, 'main') WHERE hidden > 1)
-        OR EXISTS (SELECT 1 FROM pragma_index_list(s.name, 'main') i, pragma_index_xinfo(i.name, 'main') c
-            WHERE i.partial OR c.cid = -2))";
 
 pub(crate) fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
@@ -36,6 +32,11 @@ pub(crate) fn tables(db: &Connection) -> rusqlite::Result<Vec<String>> {
         db,
         "SELECT name FROM main.sqlite_schema WHERE type = 'table' AND rootpage > 0 ORDER BY name",
     )
+}
+
+/// Whether the database has a table that does not belong to this crate.
+pub(crate) fn has_user_tables(db: &Connection) -> rusqlite::Result<bool> {
+    Ok(tables(db)?.iter().any(|name| !name.starts_with("raft_")))
 }
 
 /// Makes the connection read the schema again, so that it is in the same state as a new connection.
@@ -57,7 +58,12 @@ pub(crate) fn without_foreign_keys<T>(
 }
 
 /// Ends a command that may have changed the schema: drops its temporary objects, and refuses what is not safe.
-pub(crate) fn finish_change(db: &Connection, has_meta: bool) -> Result<(), Error> {
+/// `expressions` is from before the command.
+pub(crate) fn finish_change(
+    db: &Connection,
+    has_meta: bool,
+    expressions: &Expressions,
+) -> Result<(), Error> {
     // Triggers and views come first, and virtual tables drop their own tables.
     let sql = "SELECT type, name FROM temp.sqlite_schema WHERE type != 'index' ORDER BY rootpage";
     let temporary = db
@@ -91,7 +97,7 @@ pub(crate) fn finish_change(db: &Connection, has_meta: bool) -> Result<(), Error
 
     check_no_automerge(db)?;
     if guard::has_altered_table() {
-        check_expressions(db)?;
+        expressions.check(db)?;
     }
     Ok(())
 }
@@ -115,25 +121,6 @@ pub(crate) fn check_no_automerge(db: &Connection) -> Result<(), Error> {
     Ok(())
 }
 
-/// Refuses a new column that changes the meaning of an existing expression, as in `WHERE state != "deleted"`. SQLite
-/// would later report the index as corrupt.
-fn check_expressions(db: &Connection) -> Result<(), Error> {
-    for table in names(db, TABLES_WITH_EXPRESSIONS)? {
-        let mut check = db.prepare(&format!("PRAGMA main.integrity_check({})", quote(&table)))?;
-        for problem in check.query_map([], |row| row.get::<_, String>(0))? {
-            match problem? {
-                problem if problem == "ok" || problem.starts_with("CHECK constraint") => {}
-                // The pages themselves are damaged, which is a fault of this node.
-                problem if problem.starts_with("***") => {
-                    guard::on_log(rusqlite::ffi::SQLITE_CORRUPT, &problem)
-                }
-                _ => return Err(guard::invalid_schema()),
-            }
-        }
-    }
-    Ok(())
-}
-
 pub(crate) fn names(db: &Connection, sql: &str) -> rusqlite::Result<Vec<String>> {
     db.prepare(sql)?.query_map([], |row| row.get(0))?.collect()
 }
@@ -142,31 +129,4 @@ pub(crate) fn names(db: &Connection, sql: &str) -> rusqlite::Result<Vec<String>>
 pub(crate) fn may_defer_keys(db: &Connection) -> rusqlite::Result<bool> {
     db.prepare("SELECT 1 FROM main.sqlite_schema WHERE sql LIKE '%DEFERRED%'")?
         .exists([])
-}
-
-/// The rows that violate a foreign key.
-#[derive(Default)]
-pub(crate) struct Orphans {
-    pub(crate) count: u64,
-    pub(crate) last_table: Option<String>,
-}
-
-pub(crate) fn count_orphans(db: &Connection) -> rusqlite::Result<Orphans> {
-    guard::trusted(|| {
-        let mut orphans = Orphans::default();
-        for name in tables(db)? {
-            let sql = "SELECT count(*) FROM pragma_foreign_key_check(?1, 'main')";
-            let count = match db.query_row(sql, [&name], |row| row.get::<_, i64>(0)) {
-                // A key whose parent column is not unique cannot be checked.
-                Err(error) if error.sqlite_error_code() == Some(rusqlite::ErrorCode::Unknown) => 0,
-                count => count?,
-            };
-
-            if count > 0 {
-                orphans.count += count.cast_unsigned();
-                orphans.last_table = Some(name);
-            }
-        }
-        Ok(orphans)
-    })
 }

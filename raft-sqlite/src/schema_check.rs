@@ -6,6 +6,7 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags};
 
 use crate::functions::FORBIDDEN;
+use crate::migration::orphans::Orphans;
 use crate::schema::{self, names, quote};
 use crate::tokens::{is_one_of, tokens};
 use crate::{ffi, math};
@@ -37,11 +38,13 @@ pub(crate) fn check(
     let db = ffi::open(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
     setup(&db)?;
 
-    let mut findings = refused_writes(&db)?;
-    if is_adopted {
-        findings.extend(effects_of_foreign_keys(&db)?);
-    }
-    Ok(findings)
+    crate::stack::run(|| {
+        let mut findings = refused_writes(&db)?;
+        if is_adopted {
+            findings.extend(effects_of_foreign_keys(&db)?);
+        }
+        Ok(findings)
+    })
 }
 
 /// Describes the writes that will be refused.
@@ -164,7 +167,7 @@ fn effects_of_foreign_keys(db: &Connection) -> rusqlite::Result<Vec<String>> {
     let sql = r#"SELECT DISTINCT k."table" FROM main.sqlite_schema s, pragma_foreign_key_list(s.name, 'main') k
         WHERE s.type = 'table' AND s.rootpage > 0 AND k.on_delete IN ('CASCADE', 'SET NULL', 'SET DEFAULT') ORDER BY 1"#;
     let parents = names(db, sql)?;
-    let orphans = schema::count_orphans(db)?;
+    let orphans = Orphans::of(db, schema::tables(db)?)?;
 
     let mut findings = Vec::new();
     if !parents.is_empty() {

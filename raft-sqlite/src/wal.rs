@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use raft_actor::Fatal;
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
-use rusqlite::{Connection, ErrorCode, OpenFlags};
+use rusqlite::{Connection, ErrorCode, OpenFlags, Transaction, TransactionBehavior};
 
 use crate::ffi;
 use crate::pool::Pool;
@@ -41,6 +41,10 @@ const MIN_GROWTH_BYTES: u64 = 3 << 20;
 /// The size of the WAL at which new reads first wait, and the longest time for which they then wait.
 const FIRST_READ_PAUSE: (u64, Duration) = (32 << 20, Duration::from_secs(1));
 const MAX_READ_PAUSE: Duration = Duration::from_secs(8);
+/// SQLite reuses the file of the WAL up to this size, as the writer's `journal_size_limit` says.
+const KEPT_FILE_BYTES: u64 = 32 << 20;
+const FILE_HEADER_BYTES: u64 = 32;
+const PAGE_HEADER_BYTES: u64 = 24;
 
 thread_local! {
     /// The database in which this thread has last begun a transaction.
@@ -63,6 +67,13 @@ pub(crate) fn on_commit(pages: u64) {
 pub(crate) struct WalCopier {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
+    wal_file: File,
+}
+
+/// Shows that the file of the WAL has grown far beyond the committed pages during a transaction.
+pub(crate) struct Surplus {
+    /// SQLite changes this number when another connection commits.
+    data_version: i64,
 }
 
 #[derive(Default)]
@@ -149,6 +160,36 @@ impl WalCopier {
         }
     }
 
+    /// Checks the size of the file before `writer` commits. The pages of a large write reach the file before the commit,
+    /// and stay there if the write is undone.
+    pub(crate) fn find_surplus(&self, writer: &Connection) -> Result<Option<Surplus>, Fatal> {
+        let expected_bytes = KEPT_FILE_BYTES.max(self.committed_file_bytes()) + COPY_BYTES;
+        if self.wal_file.metadata()?.len() <= expected_bytes {
+            return Ok(None);
+        }
+
+        let data_version = data_version(writer)?;
+        Ok(Some(Surplus { data_version }))
+    }
+
+    /// Truncates the file after the last committed page, once `writer` has committed. No query reads beyond that page.
+    pub(crate) fn cut_off(&self, surplus: Surplus, writer: &Connection) -> Result<(), Fatal> {
+        // The lock keeps other programs from appending pages. If one already has, the end is not known.
+        let lock = Transaction::new_unchecked(writer, TransactionBehavior::Immediate)?;
+        let end = self.committed_file_bytes();
+        if data_version(&lock)? == surplus.data_version && self.wal_file.metadata()?.len() > end {
+            self.wal_file.set_len(end)?;
+        }
+        Ok(lock.rollback()?)
+    }
+
+    /// Returns where the writer's last commit ends in the file.
+    fn committed_file_bytes(&self) -> u64 {
+        let page_bytes = self.shared.page_bytes;
+        let pages = self.shared.lock().wal.bytes / page_bytes;
+        FILE_HEADER_BYTES + pages * (PAGE_HEADER_BYTES + page_bytes)
+    }
+
     /// Ends the thread. If the thread has failed, `writer` keeps the WAL when it closes.
     pub(crate) fn stop(&mut self, writer: &Connection) {
         self.shared.lock().is_closed = true;
@@ -159,6 +200,11 @@ impl WalCopier {
 
         let has_failed = self.shared.lock().error.is_some();
         let _ = writer.set_db_config(SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, has_failed);
+
+        // If another program closes the database last, it copies what is left in the WAL, without checksums.
+        if !has_failed && writer.busy_timeout(Duration::ZERO).is_ok() {
+            let _ = checkpoint(writer, "TRUNCATE");
+        }
     }
 }
 
@@ -201,17 +247,18 @@ impl Worker {
 
     fn spawn(self) -> Result<WalCopier, Fatal> {
         let shared = Arc::clone(&self.shared);
+        let wal_file = self.wal_file.try_clone()?;
         let thread = std::thread::Builder::new()
             .name("raft-sqlite-wal".to_owned())
-            .spawn(move || self.run())?;
+            .spawn(move || ffi::sync_while_writing(|| self.run()))?;
         Ok(WalCopier {
             shared,
             thread: Some(thread),
+            wal_file,
         })
     }
 
     fn run(self) {
-        ffi::sync_while_writing();
         loop {
             let mut state = self
                 .shared
@@ -313,6 +360,10 @@ impl Worker {
         self.shared.lock().max_bytes = max_bytes;
         self.shared.changed.notify_all();
     }
+}
+
+fn data_version(db: &Connection) -> rusqlite::Result<i64> {
+    db.pragma_query_value(None, "data_version", |row| row.get(0))
 }
 
 /// Copies the WAL, and returns whether all pages were copied.

@@ -18,6 +18,7 @@ use rusqlite::{Connection, OpenFlags};
 
 use crate::authorizer::Access;
 use crate::clock::{Clock, Stamp};
+use crate::expressions::Expressions;
 use crate::functions::Random;
 use crate::guard::Inputs;
 use crate::risks::Risks;
@@ -75,6 +76,8 @@ pub(crate) struct Writer {
     clock: Clock,
     /// Whether the schema may have a deferred foreign key, now or before a rollback.
     may_defer_keys: bool,
+    /// As of the last change of the schema or the last rollback.
+    expressions: Expressions,
     /// Whether SQLite currently syncs each commit.
     syncs: bool,
     /// The math functions that the application has not defined itself, and whether they are registered.
@@ -114,12 +117,14 @@ impl Writer {
         guard::install(&mut db)?;
 
         let clock = Clock::load(&db)?;
+        let expressions = Expressions::load(&db)?;
         let mut writer = Self {
             db,
             risks,
             may_have_new_schema: false,
             clock,
             may_defer_keys: false,
+            expressions,
             syncs: true,
             math,
         };
@@ -142,7 +147,7 @@ impl Writer {
             "CREATE TABLE raft_records (key INTEGER PRIMARY KEY, value BLOB NOT NULL)",
         )?;
 
-        let create = |db: &Connection, _| migration::run_script(db, initial_schema);
+        let create = |db: &Connection, _| migration::run_script(db, initial_schema, || Ok(()));
         match self.run(Context::default(), None, None, Access::Migration, create)? {
             Outcome::Applied(()) => Ok(self.db.execute_batch("COMMIT")?),
             Outcome::Refused { refusal, .. } => {
@@ -219,6 +224,7 @@ impl Writer {
         }
         schema::reload(&self.db)?;
         self.clock = Clock::load(&self.db)?;
+        self.expressions = Expressions::load(&self.db)?;
         Ok(())
     }
 
@@ -258,7 +264,7 @@ impl Writer {
         let run = || {
             run_guarded(db, inputs, || {
                 let value = code(db, at)?;
-                guard::trusted(|| release(db, clock.secret.is_some()))?;
+                guard::trusted(|| release(db, clock.secret.is_some(), &self.expressions))?;
                 Ok(value)
             })
         };
@@ -343,6 +349,7 @@ impl Writer {
         if schema::may_defer_keys(db)? {
             self.may_defer_keys = true;
         }
+        self.expressions = Expressions::load(db)?;
         self.may_have_new_schema = true;
         Ok(SchemaState::Valid)
     }
@@ -391,7 +398,7 @@ fn run_guarded<T>(
 }
 
 /// Checks what only a commit would check, and releases the savepoint.
-fn release(db: &Connection, has_meta: bool) -> Result<(), Error> {
+fn release(db: &Connection, has_meta: bool, expressions: &Expressions) -> Result<(), Error> {
     if guard::has_failed() {
         return Err(Error::refuse("the command has failed"));
     }
@@ -404,7 +411,7 @@ fn release(db: &Connection, has_meta: bool) -> Result<(), Error> {
     // A new savepoint makes virtual tables write their buffers, which a reload of the schema would lose.
     own!(db, "SAVEPOINT raft_flush")?.raw_execute()?;
     if guard::may_have_changed_schema() {
-        schema::finish_change(db, has_meta)?;
+        schema::finish_change(db, has_meta, expressions)?;
     }
     own!(db, "RELEASE raft_command")?.raw_execute()?;
     Ok(())

@@ -8,10 +8,10 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use raft_actor::monitoring::{HealthWarning, NodeResources};
+use raft_actor::monitoring::{HealthWarning, NodeResources, NotReady};
 use raft_actor::testing::{Rng, TestCluster};
 use raft_actor::{Config, NodeId, SnapshotPolicy};
-use raft_http::{Api, Server};
+use raft_http::{Access, Api, HttpConfig, Server};
 use raft_sqlite::rusqlite::{self, OpenFlags};
 use raft_sqlite::{Connection, Db, Migration};
 use test_support::asynchronous::wait_until;
@@ -67,7 +67,8 @@ impl Node {
         };
         let config = patient(config).snapshots(policy).keep_log(Duration::ZERO);
         let db = Db::start(config).await.unwrap();
-        let server = raft_http::serve("127.0.0.1:0", db.raft(), Api::new()).await;
+        let http = HttpConfig::new("127.0.0.1:0").access(Access::new().allow_sql(true));
+        let server = raft_http::serve(http, db.raft(), Api::new()).await;
         Self {
             id: db.raft().status().await.unwrap().id,
             server: server.unwrap(),
@@ -200,14 +201,26 @@ struct Cluster {
 
 impl Cluster {
     async fn start() -> Self {
+        Self::start_with(|config| config).await
+    }
+
+    /// Without checksums, a flipped bit can make an index differ from its table.
+    async fn without_checksums() -> Self {
+        Self::start_with(|config| config.at_library_version(3)).await
+    }
+
+    async fn start_with(configure: fn(Config) -> Config) -> Self {
         let places = TestCluster::new(3).unwrap();
         let mut nodes = Vec::new();
         for config in places.configs() {
-            nodes.push(Node::start(config).await);
+            nodes.push(Node::start(configure(config)).await);
         }
         let mut cluster = Self { nodes, places };
         let migrations = [Migration::new("users", SCHEMA)];
         cluster.nodes[0].db.migrate(&migrations).await.unwrap();
+        for node in &mut cluster.nodes {
+            node.file = node.db.file().await.unwrap();
+        }
         cluster.wait_for_checkpoints().await;
         let leader = cluster.nodes[0].db.raft().status().await.unwrap().leader;
         cluster.nodes.sort_by_key(|it| Some(it.id) != leader);
@@ -284,7 +297,7 @@ impl Cluster {
 }
 
 async fn flip_compare_back_up_replace_and_write(kind: &str, victim: usize, rng: &mut Rng) {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::without_checksums().await;
     cluster.nodes.swap(0, victim);
     let [victim, intact, other] = [0, 1, 2].map(|place| &cluster.nodes[place]);
     let expected = intact.content().await;
@@ -328,7 +341,7 @@ async fn flip_compare_back_up_replace_and_write(kind: &str, victim: usize, rng: 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_index_on_the_leader_reaches_no_backup_and_no_new_node() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::without_checksums().await;
     let expected = cluster.nodes[0].content().await;
     cluster.nodes[0].damage_index().await;
     let new = cluster.join().await;
@@ -341,7 +354,7 @@ async fn a_wrong_index_on_the_leader_reaches_no_backup_and_no_new_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_comparison_that_meets_a_malformed_page_makes_the_status_show_it() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::without_checksums().await;
     cluster.nodes[1].damage_page_header().await;
     cluster.compare().await;
     assert!(cluster.nodes[1].wait_for_damage().await.contains("--trust"));
@@ -355,7 +368,7 @@ async fn a_comparison_that_meets_a_malformed_page_makes_the_status_show_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_query_and_a_programs_backup_report_the_damage_that_they_meet() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::without_checksums().await;
     let folder = tempfile::tempdir().unwrap();
     let [first, second, _] = [0, 1, 2].map(|place| &cluster.nodes[place]);
     first.damage_page_header().await;
@@ -371,6 +384,100 @@ async fn a_query_and_a_programs_backup_report_the_damage_that_they_meet() {
         .unwrap_err();
     assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
     second.wait_for_damage().await;
+    cluster.stop(None).await;
+}
+
+/// Returns the place of a byte in the first photo. No index has that value.
+fn place_in_photo(file: &Path) -> usize {
+    let sql = "SELECT min(pgoffset) FROM dbstat WHERE name = 'users' AND pagetype = 'overflow'";
+    let page: u32 = open(file)
+        .unwrap()
+        .query_row(sql, [], |row| row.get(0))
+        .unwrap();
+    page as usize + 100
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_changed_value_is_an_error_reaches_no_backup_and_is_repaired() {
+    let mut cluster = Cluster::start().await;
+    let expected = cluster.nodes[0].content().await;
+
+    // Only the node may empty the WAL of a database with checksums, and a stop does that.
+    let victim = cluster.nodes.remove(0);
+    victim.db.raft().shutdown().await.unwrap();
+    flip(&victim.file, place_in_photo(&victim.file), 0);
+    cluster
+        .nodes
+        .insert(0, Node::start(cluster.places.config(victim.id)).await);
+
+    let [victim, intact] = [0, 1].map(|place| &cluster.nodes[place]);
+    let stale = victim.db.stale();
+    let read = stale.query("SELECT hex(photo) FROM users", [], |_| Ok(()));
+    assert!(
+        read.await
+            .unwrap_err()
+            .to_string()
+            .contains("wrong checksum")
+    );
+    assert!(victim.wait_for_damage().await.contains("--trust"));
+    assert!(cluster.backup().await.0 == expected);
+
+    let trust = ["compare", "--trust", &intact.id.to_string(), "--yes"].map(str::to_owned);
+    wait_until("the repair", async || {
+        cluster
+            .raftctl(&trust.each_ref().map(String::as_str))
+            .await
+            .0
+            == 0
+    })
+    .await;
+    assert!(victim.content().await == expected);
+    assert!(
+        victim
+            .db
+            .file()
+            .await
+            .unwrap()
+            .with_file_name("db-checksums")
+            .exists()
+    );
+    cluster.stop(None).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_an_operator_reads_a_database_that_is_in_the_minority() {
+    const NAME: &str = "SELECT name FROM users WHERE id = 1";
+    let cluster = Cluster::start().await;
+    let victim = &cluster.nodes[0];
+    let tool = Connection::open(&victim.file).unwrap();
+    tool.execute_batch(
+        "PRAGMA busy_timeout = 60000; UPDATE users SET name = 'edited' WHERE id = 1",
+    )
+    .unwrap();
+    drop(tool);
+
+    wait_until("the verdict", async || {
+        cluster.compare().await;
+        victim.db.raft().health().await.unwrap().why == Some(NotReady::Outvoted)
+    })
+    .await;
+    for db in [victim.db.clone(), victim.db.stale()] {
+        let read = db.query_row(NAME, [], |row| row.get::<_, String>(0));
+        assert!(
+            tokio::time::timeout(Duration::from_secs(2), read)
+                .await
+                .is_err()
+        );
+    }
+
+    let (code, output) = cluster.raftctl(&["sql", NAME]).await;
+    assert!(code == 0 && output.contains("user 0001"), "{output}");
+    for flags in [&[][..], &["--stale"]] {
+        let args = [&["--node", victim.server.url(), "sql", NAME], flags].concat();
+        let (code, output, warning) = tokio::task::block_in_place(|| crate::common::told(&args));
+        assert!(code == 0 && output.contains("edited"), "{output}{warning}");
+        assert!(warning.contains("the replicas differ"), "{warning}");
+    }
     cluster.stop(None).await;
 }
 
@@ -399,7 +506,7 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "slow"]
     async fn a_wrong_index_on_all_nodes_stops_nothing_and_reindex_repairs_it() {
-        let cluster = Cluster::start().await;
+        let cluster = Cluster::without_checksums().await;
         let folder = tempfile::tempdir().unwrap();
         let expected = cluster.nodes[0].content().await;
         for node in &cluster.nodes {
@@ -435,7 +542,7 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "slow"]
     async fn with_a_malformed_page_on_all_nodes_a_backup_and_a_snapshot_go_ahead() {
-        let cluster = Cluster::start().await;
+        let cluster = Cluster::without_checksums().await;
         for node in &cluster.nodes {
             node.damage_page_header().await;
         }
@@ -449,7 +556,7 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "slow"]
     async fn a_rebuild_waits_for_its_disk_and_continues_after_a_restart() {
-        let mut cluster = Cluster::start().await;
+        let mut cluster = Cluster::without_checksums().await;
         let victim = cluster.nodes.remove(2);
         let raft = cluster.nodes[0].db.raft();
         let folder = cluster.places.data_dir(victim.id);
@@ -491,7 +598,7 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "slow"]
     async fn a_node_that_is_far_behind_saves_its_database_before_it_takes_a_damaged_one() {
-        let mut cluster = Cluster::start().await;
+        let mut cluster = Cluster::without_checksums().await;
         let behind = cluster.nodes.remove(2);
         let intact = behind.content().await;
         behind.db.raft().shutdown().await.unwrap();
@@ -511,7 +618,7 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "slow"]
     async fn trust_rebuilds_a_damaged_database_even_after_a_command_has_failed_on_it() {
-        let cluster = Cluster::start().await;
+        let cluster = Cluster::without_checksums().await;
         let [halted, intact, damaged] = [0, 1, 2].map(|place| &cluster.nodes[place]);
         halted.damage_index().await;
         intact
@@ -542,7 +649,7 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "slow"]
     async fn nodes_that_know_of_their_damage_do_not_outvote_the_intact_one() {
-        let cluster = Cluster::start().await;
+        let cluster = Cluster::without_checksums().await;
         let [intact, damaged @ ..] = [0, 1, 2].map(|place| &cluster.nodes[place]);
 
         for node in damaged {
@@ -582,7 +689,7 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "slow"]
     async fn a_backup_comes_from_the_next_node_if_the_first_one_is_damaged() {
-        let cluster = Cluster::start().await;
+        let cluster = Cluster::without_checksums().await;
         let expected = cluster.nodes[0].content().await;
         cluster.nodes[0].damage_page_header().await;
         let (content, output) = cluster.backup().await;

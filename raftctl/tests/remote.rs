@@ -191,7 +191,7 @@ fn the_status_shows_the_name_the_labels_and_the_version() {
         cluster.until(&["status"], 0, text);
     }
     cluster.until(&["upgrade"], 0, "");
-    for text in ["machine 0, library 3\n", "  version switched  "] {
+    for text in ["machine 0, library 4\n", "  version switched  "] {
         cluster.until(&["status"], 0, text);
     }
 }
@@ -927,7 +927,7 @@ fn a_minority_is_shown_until_a_node_is_trusted() {
     cluster.until(
         &["status"],
         3,
-        "this node is in the minority: take it away from its clients",
+        "this node does not serve, because it is in the minority",
     );
     cluster.until(&["members"], 0, "  differs  ");
 

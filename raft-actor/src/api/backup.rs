@@ -32,7 +32,8 @@ const BLOCKED_MACHINE_TIMEOUT: Duration = Duration::from_secs(2);
 /// If the snapshot fails, or if the state machine is blocked during a stale backup, the backup contains the previous
 /// snapshot and the log. If the previous snapshot is only a checkpoint, which lacks the database, the backup fails.
 ///
-/// An [outvoted](OfflineError::Outvoted) node gives no backup, not even a stale one.
+/// An [outvoted](OfflineError::Outvoted) node gives no backup, not even a stale one. A node whose state is
+/// [in the minority](crate::monitoring::HealthWarning::ReplicasDiffer) does give one, because it can be right.
 #[derive(Clone, Copy, Debug, Default, Message)]
 #[rtype(result = "Result<BackupStream, BackupError>")]
 #[non_exhaustive]
@@ -93,7 +94,7 @@ impl Handler<OpenBackup> for RaftActor {
                 .ok_or(BackupError::NoDataFolder)?;
 
             // A node applies only entries that are synced to its own disk.
-            let applied = actor.send(ReadIndex::for_backup().consistency(message.consistency));
+            let applied = actor.send(ReadIndex::for_operator().consistency(message.consistency));
             let index = if message.consistency == Consistency::Stale {
                 match tokio::time::timeout(BLOCKED_MACHINE_TIMEOUT, applied).await {
                     Ok(Ok(Ok(index))) => index,

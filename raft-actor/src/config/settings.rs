@@ -133,7 +133,7 @@ settings! {
         unknown_variables: Vec<String> = Vec::new(),
         holds_upgrade: bool = false,
         /// The library version of a new cluster with a hold.
-        first_library_version: u32 = 3,
+        first_library_version: u32 = crate::ledger::LIBRARY_VERSION,
         /// The addresses that were passed to `join`, or those of the listed nodes.
         join_addresses: Vec<String> = Vec::new(),
         labels: crate::message::labels::Labels = crate::message::labels::Labels::new(),

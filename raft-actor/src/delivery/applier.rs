@@ -17,6 +17,7 @@
 //! sends the applier only the commit index.
 
 mod applying;
+mod converting;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -134,6 +135,7 @@ pub(crate) struct Applier<P: ApplierPorts> {
     waiting_reads: WaitingReads,
     pub(crate) digests: Digests,
     timer_watch: TimerWatch,
+    conversion: converting::Conversion,
     warnings: WarningSource,
     pub(super) is_leader: bool,
     pub(super) digest_announced_at: Instant,
@@ -188,6 +190,7 @@ impl<P: ApplierPorts> Applier<P> {
             waiting_reads: WaitingReads::default(),
             digests: Digests::new(id, metrics),
             timer_watch: TimerWatch::new(metrics),
+            conversion: converting::Conversion::default(),
             warnings: WarningSource::default(),
             is_leader: false,
             metrics: DeliveryMetrics::new(metrics),
@@ -251,6 +254,7 @@ impl<P: ApplierPorts> Applier<P> {
                 let result = self.set_state_aside(&request);
                 self.ports.send_to_node(FromDelivery::SetAside(result));
             }
+            ToDelivery::Convert(requester) => self.convert_in_turn(requester),
             ToDelivery::Digest(peer) => {
                 self.digests
                     .record_peer_digest(peer.from, peer.index, peer.report, peer.announced);
@@ -302,7 +306,7 @@ impl<P: ApplierPorts> Applier<P> {
         self.is_checkpoint_wanted = false;
         // If the application is too old for the stored state, the state machine was never restored, so a snapshot of it
         // would not match the applied entries.
-        if !self.replica.borrow().has_current_state() {
+        if !self.replica.borrow().has_usable_state() {
             self.ports.send_to_node(FromDelivery::CaptureUnsupported);
             return;
         }
@@ -480,6 +484,7 @@ impl<P: ApplierPorts> Applier<P> {
         let warnings = [
             self.digests.warning(),
             self.timer_watch.warning,
+            self.check_conversion(now),
             self.replica.borrow_mut().database_warning(),
         ];
         *raft_net::lock(&self.warnings) = warnings.into_iter().flatten().collect();

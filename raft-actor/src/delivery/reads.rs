@@ -26,7 +26,7 @@ impl WaitingReads {
     ) -> (Vec<ReadJob>, bool) {
         self.0.retain(|ready| !lock(&ready.jobs).is_empty());
         // If the application is too old to restore the stored state, there is nothing to read, so the reads time out.
-        if self.0.is_empty() || !replica.has_current_state() {
+        if self.0.is_empty() || !replica.has_usable_state() {
             return (Vec::new(), false);
         }
 
@@ -34,7 +34,9 @@ impl WaitingReads {
         let began = time_since_boot();
         let mut now = began;
         let mut again = Vec::new();
-        let is_due = |ready: &ConfirmedReads| ready.index <= applied;
+        let serves = replica.has_current_state();
+        let is_due =
+            |ready: &ConfirmedReads| ready.index <= applied && (serves || ready.is_for_operator);
         for ready in self.0.iter().filter(|ready| is_due(ready)) {
             // The clock is read after each read, because a read can take long, and the lease may end meanwhile.
             while now.saturating_sub(began) < MAX_TIME_SLICE
@@ -103,7 +105,7 @@ mod tests {
             deadline: now,
             timeout_reason: ReadTimeoutReason::Behind,
             is_direct: false,
-            is_for_backup: false,
+            is_for_operator: false,
             callback: Box::new(|_| panic!("the state was not restored")),
             _permit: Budget::new(1, 0).try_reserve(0).unwrap(),
         };

@@ -4,6 +4,7 @@
 //! Invariant: the state machine receives only commands of versions that the application supports. At a newer version,
 //! the node stops applying until the application is upgraded, because its responses would differ from other nodes'.
 
+mod conversion;
 mod entries;
 mod journal;
 mod lost_fields;
@@ -189,10 +190,10 @@ impl Replica {
 
     /// Calls `restore`, and calls it again if its failure has made the codec change how it reads snapshots. The tasks that
     /// the state machine spawns meanwhile run on the [`TaskThread`].
-    pub(super) fn retrying_restore(
+    pub(super) fn retrying_restore<T>(
         &mut self,
-        restore: impl Fn(&mut Self) -> Result<(), String>,
-    ) -> Result<(), String> {
+        restore: impl Fn(&mut Self) -> Result<T, String>,
+    ) -> Result<T, String> {
         let kept_snapshots = codec::retains_whole_snapshots();
         self.task_spawner().run(|| {
             stack::with_large_stack(|| match restore(self) {
@@ -351,7 +352,13 @@ impl Replica {
     /// Whether the state machine reflects all applied entries, which is not the case if its state could not be
     /// restored or may be wrong. Reads are allowed only if it does.
     pub(crate) fn has_current_state(&self) -> bool {
-        self.upgrade_stall != Stall::StateNotRestored && !self.may_be_wrong()
+        self.has_usable_state() && !self.may_be_wrong()
+    }
+
+    /// Like [`has_current_state`](Self::has_current_state), but also true in the minority. Such a state can be right, so it
+    /// gets snapshots, and an operator can read it.
+    pub(crate) fn has_usable_state(&self) -> bool {
+        self.upgrade_stall != Stall::StateNotRestored && !self.is_unconfirmed()
     }
 
     /// Returns the [`outcomes`] to store, if they have changed. The log begins at `log_start`, and has a snapshot at

@@ -403,7 +403,7 @@ fn slow_reads(
             deadline: now + LONG_TIMEOUT,
             timeout_reason: crate::error::ReadTimeoutReason::NoLeader,
             is_direct: false,
-            is_for_backup: false,
+            is_for_operator: false,
             callback: Box::new(move |replica| {
                 replica.unwrap();
                 std::thread::sleep(Duration::from_millis(1));

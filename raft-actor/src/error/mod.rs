@@ -356,8 +356,8 @@ pub enum ReadError {
     /// [another cluster](crate::monitoring::HealthWarning::OtherCluster). Use another node.
     #[error("{OUTNUMBERED_TEXT}")]
     Outnumbered,
-    /// This node's state was still [outvoted](crate::monitoring::HealthWarning::Outvoted) or damaged when the read timed out. Use
-    /// another node.
+    /// This node's state was still [outvoted](crate::monitoring::HealthWarning::Outvoted),
+    /// [in the minority](crate::monitoring::HealthWarning::ReplicasDiffer) or damaged when the read timed out. Use another node.
     #[error(
         "this node answers no reads, because its state is outvoted or damaged: use another node, and see this node's \
          health warnings"

@@ -91,6 +91,7 @@ impl<P: Ports> Group<P> {
             is_locked.then_some(HealthWarning::DatabaseLocked),
             self.comparison_warning(),
             self.healing.warning,
+            self.conversion_warning(),
             self.search.warning(),
             self.upgrade_warning(),
             self.system_clock.warning,

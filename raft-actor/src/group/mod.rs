@@ -21,6 +21,7 @@ pub(crate) mod view;
 // Each of the following modules is one feature of the group.
 pub(crate) mod compare;
 mod connections;
+pub(crate) mod conversion;
 pub(crate) mod damage;
 pub(crate) mod disk_loss;
 pub(crate) mod formation;
@@ -99,6 +100,7 @@ pub(crate) struct Group<P: Ports> {
     pub(crate) healing: Healing,
     pub(crate) notes: notes::StoredNotes,
     pub(crate) comparer: crate::group::compare::Comparer,
+    pub(crate) conversion: conversion::Conversion,
     pub(crate) version_upgrade: UpgradeState,
     pub(crate) timer: TimerState,
     pub(crate) system_clock: time_of_day::ClockState,

@@ -105,7 +105,7 @@ impl ReadLimiter {
             timeout_starts_after_formation: timeout.is_none(),
             consistency,
             is_direct: false,
-            is_for_backup: false,
+            is_for_operator: false,
             requested_at,
             deadline: requested_at + timeout.unwrap_or(self.timeout).min(MAX_TIMEOUT),
             timeout_reason: ReadTimeoutReason::NoLeader,
@@ -122,7 +122,7 @@ impl ReadLimiter {
     ) -> AcceptedRead<ReadValue<R>> {
         let read = message.read_fn;
         let ended = || Err(ReadError::NodeEnded);
-        self.new_job(
+        let (reply, mut job) = self.new_job(
             message.consistency,
             message.timeout,
             now,
@@ -135,7 +135,12 @@ impl ReadLimiter {
                 let index = replica.ledger.last_applied().index;
                 Ok(ReadValue { value, index })
             },
-        )
+        );
+
+        if let Some(job) = &mut job {
+            job.is_for_operator = message.is_for_operator;
+        }
+        (reply, job)
     }
 
     pub(crate) fn read_index(&self, read: ReadIndex, now: Instant) -> AcceptedRead<LogIndex> {
@@ -147,7 +152,7 @@ impl ReadLimiter {
             });
 
         if let Some(job) = &mut job {
-            job.is_for_backup = read.is_for_backup;
+            job.is_for_operator = read.is_for_operator;
         }
         (reply, job)
     }
@@ -303,7 +308,7 @@ impl<P: Ports> Group<P> {
             self.deliver_reads(LogIndex::ZERO, None, stale);
         }
         if self.is_outnumbered() {
-            for job in jobs.extract_if(.., |job| !job.is_for_backup) {
+            for job in jobs.extract_if(.., |job| !job.is_for_operator) {
                 job.refuse(ReadError::Outnumbered);
             }
         }
@@ -369,7 +374,14 @@ impl<P: Ports> Group<P> {
         jobs
     }
 
-    fn deliver_reads(&mut self, index: LogIndex, until: Option<Duration>, jobs: Vec<ReadJob>) {
+    fn deliver_reads(&mut self, index: LogIndex, until: Option<Duration>, mut jobs: Vec<ReadJob>) {
+        // In the minority, an operator's reads must not wait behind the others.
+        let for_operator = jobs.extract_if(.., |job| job.is_for_operator).collect();
+        self.deliver_together(index, until, jobs);
+        self.deliver_together(index, until, for_operator);
+    }
+
+    fn deliver_together(&mut self, index: LogIndex, until: Option<Duration>, jobs: Vec<ReadJob>) {
         if jobs.is_empty() {
             return;
         }
@@ -406,7 +418,7 @@ impl<P: Ports> Group<P> {
     pub(crate) fn expire_and_retry_reads(&mut self) {
         let is_forming = matches!(self.view.life, Lifecycle::Forming { .. });
         let now = self.view.now.instant;
-        let is_outvoted = self.view.serving.is_outvoted;
+        let is_outvoted = self.view.serving.may_be_wrong();
         for job in self
             .pending_reads
             .fail_expired(now, is_forming, is_outvoted)

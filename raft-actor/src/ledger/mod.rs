@@ -37,7 +37,7 @@ mod tests;
 pub(crate) use answers::MachineResponse;
 pub(crate) use envelope::{MAX_TIME_MS, MalformedEnvelope, Request};
 pub use id::{ProposalId, SessionId};
-pub(crate) use versions::{LIBRARY_VERSION, RECORDS_VERSION, Versions};
+pub(crate) use versions::{CHECKSUMS_VERSION, LIBRARY_VERSION, RECORDS_VERSION, Versions};
 pub(crate) use window::WINDOW;
 
 use std::collections::VecDeque;
@@ -506,6 +506,11 @@ impl Ledger {
             index.next().max(*first_tracked),
             ranges.range(start..).copied().collect(),
         )
+    }
+
+    /// Returns the first entry for which the ledger still knows whether its command was suppressed.
+    pub(crate) fn first_tracked(&self) -> LogIndex {
+        self.suppressed_indexes.first_tracked
     }
 
     /// Forgets what happened to the entries before `first`, the new start of the log.

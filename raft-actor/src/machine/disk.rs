@@ -1,5 +1,6 @@
 //! A state machine that keeps its state in a transactional database of the application's choice.
 
+pub(crate) mod conversion;
 pub(crate) mod damage;
 pub(crate) mod hook;
 pub(crate) mod prefix;
@@ -16,6 +17,7 @@ use serde::de::DeserializeOwned;
 use super::{ApplyError, EntryContext, SnapshotWriter};
 use crate::FingerprintWriter;
 use crate::machine::disk::space::Space;
+use conversion::IsCancelled;
 use damage::Damage;
 pub use damage::damaged_database;
 
@@ -174,15 +176,17 @@ pub trait DiskStateMachine: Sized + Send + 'static {
         Self::on_deadline(tx, at).map(Ok)
     }
 
-    /// Like [`version_changed`](Self::version_changed), but with the entry of the switch.
+    /// Like [`version_changed`](Self::version_changed), but with the entry of the switch, and whether the cluster begins
+    /// with it.
     #[doc(hidden)]
     fn version_changed_at(
         tx: &mut Self::Transaction<'_>,
         at: EntryContext,
         from: u32,
         to: u32,
+        is_new_cluster: bool,
     ) -> Result<(), Fatal> {
-        let _ = at;
+        let _ = (at, is_new_cluster);
         Self::version_changed(tx, from, to)
     }
 
@@ -227,6 +231,19 @@ pub trait DiskStateMachine: Sized + Send + 'static {
     #[doc(hidden)]
     fn set_version(&mut self, version: u32) {
         let _ = version;
+    }
+
+    /// Whether [`convert`](Self::convert) would give the database checksums. It is called often, so it must be cheap.
+    #[doc(hidden)]
+    fn lacks_checksums(&self) -> bool {
+        false
+    }
+
+    /// Writes a copy with checksums and with the same records into the folder `empty`, and closes it.
+    #[doc(hidden)]
+    fn convert(&self, empty: &Path, is_cancelled: &IsCancelled) -> Result<(), Fatal> {
+        let _ = (empty, is_cancelled);
+        Err("this database needs no conversion".into())
     }
 
     /// Returns the damage that queries on other threads have met since the last call. It must not block.
@@ -277,7 +294,8 @@ impl<D: DiskStateMachine> OnDisk<D> {
         Self::with(D::open)
     }
 
-    /// Like [`new`](Self::new), but the node calls `open` instead, at its start and after each restore. Before a
+    /// Like [`new`](Self::new), but the node calls `open` instead, at its start and whenever it replaces
+    /// the database. Before a
     /// [rebuild](crate::Raft::trust), the node also calls it for a trial database, which it closes at once.
     #[must_use]
     pub fn with(open: impl FnMut(&Path) -> Result<D, Fatal> + Send + 'static) -> Self {

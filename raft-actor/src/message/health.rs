@@ -95,8 +95,8 @@ pub enum NotReady {
     /// applies nothing until it is upgraded.
     #[error("this node applies nothing until its program is upgraded")]
     ProgramTooOld,
-    /// This node's state is [outvoted](HealthWarning::Outvoted) or damaged. Or its program could not read a part of the log, and
-    /// no comparison has confirmed its state yet.
+    /// This node's state is [outvoted](HealthWarning::Outvoted), [in the minority](HealthWarning::ReplicasDiffer) or damaged.
+    /// Or its program could not read a part of the log, and no comparison has confirmed its state yet.
     #[error("this node does not serve its state: its log says why")]
     Outvoted,
     /// The node has received [`Leave`](crate::members::Leave), and is leaving the cluster.
@@ -108,6 +108,9 @@ pub enum NotReady {
     /// The node has failed, for this reason.
     #[error("the node has failed: {0}")]
     Failed(NodeFailure),
+    /// The node adds checksums to its SQLite database, once after the switch to library version 4. The other voters serve.
+    #[error("the node is adding checksums to its database")]
+    Converting,
 }
 
 impl Health {

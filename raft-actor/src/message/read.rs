@@ -42,6 +42,7 @@ pub enum Consistency {
 pub struct Read<S, R> {
     pub(crate) consistency: Consistency,
     pub(crate) timeout: Option<Duration>,
+    pub(crate) is_for_operator: bool,
     pub(crate) read_fn: ReadFn<S, R>,
 }
 
@@ -69,6 +70,7 @@ impl<S: 'static, R: Send + 'static> Read<S, R> {
         Self {
             consistency: Consistency::default(),
             timeout: None,
+            is_for_operator: false,
             read_fn: Box::new(read),
         }
     }
@@ -125,7 +127,7 @@ impl<R> ReadValue<R> {
 pub struct ReadIndex {
     pub(crate) consistency: Consistency,
     pub(crate) timeout: Option<Duration>,
-    pub(crate) is_for_backup: bool,
+    pub(crate) is_for_operator: bool,
 }
 
 impl ReadIndex {
@@ -135,13 +137,13 @@ impl ReadIndex {
         Self::default()
     }
 
-    /// Creates a request that succeeds even if most listed nodes belong to another cluster. An operator must be able to
-    /// back up both clusters.
+    /// Creates a request that succeeds even if most listed nodes belong to another cluster, or if this node's state is
+    /// in the minority. An operator must be able to inspect and back up either side.
     #[doc(hidden)]
     #[must_use]
-    pub fn for_backup() -> Self {
+    pub fn for_operator() -> Self {
         Self {
-            is_for_backup: true,
+            is_for_operator: true,
             ..Self::default()
         }
     }

@@ -69,18 +69,19 @@ macro_rules! warnings {
 }
 
 warnings! {
-    /// The states or the responses of the replicas differ. Reads can return different results on different nodes, and
-    /// a client that writes such a result back spreads the wrong value.
+    /// The states or the responses of the replicas differ. A node in the minority is not ready, answers no reads and
+    /// delivers nothing, until a majority has its state. Without a majority, reads can return different results on different
+    /// nodes, and a client that writes such a result back spreads the wrong value.
     /// [`Raft::compare`](crate::Raft::compare) names the parts that differ. The warning ends when the replicas are equal
     /// again, for example after [`Raft::trust`](crate::Raft::trust).
     ///
     /// The usual causes are an edited database, and a [`StateMachine`](crate::StateMachine) that depends on the
     /// iteration order of a `HashMap`, the time or random numbers.
     #[error(
-        "the replicas differ{} away from its clients, but replace no node. Run `raftctl compare`: the first difference \
-         is between entries {} and {index}",
-        if *is_in_minority { ", and this node is in the minority: take it" } else { ": take the node that differs" },
-        agreed.next()
+        "the replicas differ{}. Replace no node, and run `raftctl compare`: the first difference is between entries {} and \
+         {index}",
+        if *is_in_minority { ", and this node does not serve, because it is in the minority" } else { "" },
+        agreed.next().min(*index)
     )]
     ReplicasDiffer: Now {
         /// The index of the last log entry at which a majority agreed, or 0 if there was none since this node was
@@ -324,6 +325,13 @@ warnings! {
         /// The entry of the first event that waits. With several such cursors, it is the lowest one.
         index: LogIndex,
     },
+    /// The cluster uses library version 4, but this node cannot add checksums to its SQLite database. It works as before,
+    /// so only a comparison finds a value that its disk has changed.
+    #[error("this node's database has no checksums yet: {cause}")]
+    NoChecksums: Wait {
+        /// Why the conversion cannot begin or has failed.
+        cause: ErrorText,
+    },
 }
 
 impl HealthWarning {
@@ -350,6 +358,12 @@ impl HealthWarning {
     #[must_use]
     pub fn replicas_may_differ(cause: &str) -> Self {
         Self::ReplicasMayDiffer {
+            cause: ErrorText::new(cause),
+        }
+    }
+
+    pub(crate) fn no_checksums(cause: &str) -> Self {
+        Self::NoChecksums {
             cause: ErrorText::new(cause),
         }
     }

@@ -222,7 +222,9 @@ impl PreparedNode {
     /// Makes the last calls to the state machine before [`run`](Self::run).
     pub(crate) fn finish_recovery(&mut self) -> Result<RecoveredState, StartError> {
         self.mark_first_state_as_imported();
-        Ok(self.replica.prepare_to_run(&self.store)?)
+        let state = self.replica.prepare_to_run(&self.store)?;
+        self.replica.convert_if_only_voter(&self.store)?;
+        Ok(state)
     }
 
     /// Logs the settings that have no effect, because this node creates a cluster instead of joining one.

@@ -46,6 +46,8 @@ pub(crate) struct SharedMemory {
     pub(crate) stop_failures: StopFailures,
     /// Whether this node is the only member, and most of the listed nodes belong to another cluster.
     is_outnumbered: AtomicBool,
+    /// Whether the database lacks checksums, and its [conversion](crate::group::conversion) could begin.
+    wants_conversion: AtomicBool,
     warning_sources: Mutex<Vec<Weak<Mutex<Vec<HealthWarning>>>>>,
 }
 
@@ -93,6 +95,14 @@ impl SharedMemory {
 
     pub(crate) fn is_outnumbered(&self) -> bool {
         self.is_outnumbered.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_wants_conversion(&self, wants: bool) {
+        self.wants_conversion.store(wants, Ordering::Relaxed);
+    }
+
+    pub(crate) fn wants_conversion(&self) -> bool {
+        self.wants_conversion.load(Ordering::Relaxed)
     }
 
     pub(crate) fn record_activity(&self) {

@@ -1,6 +1,7 @@
 //! The messages between the node and [`Delivery`](crate::delivery::Delivery).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Weak;
 
 use actix::Message;
 use raft_core::{ClusterId, Commit, LogIndex, NodeId, SnapshotMeta, Term};
@@ -58,6 +59,8 @@ pub(crate) enum ToDelivery<L> {
     /// A comparison has found all replicas equal at this index.
     Agreed(LogIndex),
     SetAside(SetAside),
+    /// Asks the applier to add checksums to the database, for as long as the requester exists.
+    Convert(Weak<()>),
     /// Asks the applier to capture the state for a snapshot.
     CaptureState(SnapshotKind),
     /// Reads that the leader has confirmed. Each is answered once its read index is applied.
@@ -113,8 +116,8 @@ pub(crate) enum FromDelivery {
     Pinned(Box<PinnedState>),
     /// The applier has passed a marker from before this start, which has this log time.
     OldMarker(u64),
-    /// The answer to [`ToDelivery::SetAside`].
-    SetAside(Result<(), SetAsideError>),
+    /// The answer to [`ToDelivery::SetAside`]: the first entry whose outcome the snapshot knows.
+    SetAside(Result<LogIndex, SetAsideError>),
     /// The digest of a copy or an outvoted node at this index, and whether it is announced.
     DigestWithoutVote(LogIndex, u128, bool),
     /// A majority has the same digest at this index as this node, which is outvoted.
@@ -127,6 +130,8 @@ pub(crate) enum FromDelivery {
     BatchFailed(LogIndex),
     /// A command, a read or a check of the files has met damage. After a command, the applier halts.
     DatabaseDamaged(Damage),
+    /// The answer to [`ToDelivery::Convert`].
+    ConversionEnded,
     /// A subscriber needs a full snapshot.
     SnapshotWanted,
     /// Reads whose leader lease expired before they could run. The node must confirm them again.

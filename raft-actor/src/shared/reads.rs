@@ -44,8 +44,9 @@ pub(crate) struct ReadJob {
     pub(crate) consistency: Consistency,
     /// Whether this is a [direct read](super::direct_reads).
     pub(crate) is_direct: bool,
-    /// See [`ReadIndex::for_backup`](crate::messages::ReadIndex::for_backup).
-    pub(crate) is_for_backup: bool,
+    /// Whether this is a backup or an operator's query. It works even if most listed nodes belong to another cluster, and
+    /// it sees a state that is in the minority.
+    pub(crate) is_for_operator: bool,
     pub(crate) requested_at: Instant,
     pub(crate) deadline: Instant,
     /// What the read is currently waiting for, reported in the timeout error.
@@ -75,6 +76,8 @@ pub(crate) struct ConfirmedReads {
     pub(crate) log_time_ms: u64,
     /// When the lease that the reads rely on expires, on the clock of [`Now::since_boot`](crate::group::view::Now::since_boot).
     pub(crate) until: Option<Duration>,
+    /// Whether all reads are an operator's.
+    pub(crate) is_for_operator: bool,
     pub(crate) jobs: Arc<Mutex<VecDeque<ReadJob>>>,
 }
 
@@ -88,6 +91,7 @@ impl ConfirmedReads {
             index,
             log_time_ms: 0,
             until,
+            is_for_operator: jobs.iter().all(|job| job.is_for_operator),
             jobs: Arc::new(Mutex::new(jobs.into())),
         }
     }

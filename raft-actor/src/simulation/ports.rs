@@ -187,7 +187,7 @@ impl Ports for SimPorts {
     fn deliver(&mut self, mut message: ToDelivery<SimLink>) {
         match (self.injected_bug, &mut message) {
             (Some(Bug::DiscardedState), ToDelivery::SetAside(_)) => {
-                let saved = FromDelivery::SetAside(Ok(()));
+                let saved = FromDelivery::SetAside(Ok(raft_core::LogIndex(u64::MAX)));
                 self.queues.push_event(Event::FromApplier(saved));
                 return;
             }

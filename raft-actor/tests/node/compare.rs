@@ -101,39 +101,6 @@ async fn a_node_that_differs_saves_its_state_before_it_installs_a_snapshot() {
 }
 
 #[actix::test]
-async fn a_minority_only_warns_and_hands_over_until_the_replicas_are_equal_again() {
-    let folder = TempDir::new().unwrap();
-    let cluster = start_in(&folder).await;
-    add(&cluster[2], &[9, 1, 1]).await;
-    for _ in 0..3 {
-        let found = compare_until(&cluster[2], Verdict::MinorityDiffers).await;
-        assert!(
-            found.members[0].is_in_minority && found.members[0].parts.keys().eq(["sum"]),
-            "{found:?}"
-        );
-    }
-    wait_until("another leader", async || cluster.leader().await != 1).await;
-    for (node, value) in cluster.nodes().zip([9, 1, 1]) {
-        wait_for_difference(node).await;
-        let is_expected = |it: &_| matches!(it, HealthWarning::ReplicasDiffer { is_in_minority, .. } if *is_in_minority == (value == 9));
-        assert!(node.ask(GetHealth).await.warnings.iter().any(is_expected));
-        assert_eq!(sum(node).await, value);
-        wait_until("readiness", async || node.ask(GetHealth).await.ready).await;
-    }
-
-    // No comparison is requested after this command.
-    add(&cluster[2], &[0, 8, 8]).await;
-    for node in cluster.nodes() {
-        wait_for_agreement(node).await;
-        assert_eq!(
-            (sum(node).await, set_aside(&folder, node.id.0)),
-            (9, vec![])
-        );
-    }
-    cluster.shut_down().await;
-}
-
-#[actix::test]
 async fn a_difference_stays_noted_while_the_node_that_differs_is_down() {
     let cluster = sums(3).start_stable(STEADY).await;
     add(&cluster[1], &[1, 1, 9]).await;

@@ -11,7 +11,8 @@ use raft_actor::messages::{GetHealth, ReadIndex, TakeSnapshot};
 use raft_actor::monitoring::HealthWarning;
 use raft_actor::{
     ApplyError, BytesStateMachine, Config, EntryContext, Fatal, FingerprintWriter, NodeFailure,
-    Propose, RaftActor, Read, Shutdown, SimpleStateMachine, SnapshotWriter, WaitForEnd,
+    Position, Propose, Raft, RaftActor, Read, Shutdown, SimpleStateMachine, SnapshotWriter, Update,
+    WaitForEnd,
 };
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -275,6 +276,40 @@ async fn trust_leaves_a_healthy_node_alone_while_the_wrong_one_is_down() {
     compare_until(&cluster[1], Verdict::MinorityDiffers).await;
     assert_eq!(set_aside(&folder, 2), [0_u8; 0]);
     cluster.shut_down().await;
+}
+
+#[actix::test]
+async fn trust_keeps_the_log_and_the_cursors_of_an_equal_state_only() {
+    for (amounts, is_equal) in [(&[1, 1, 1], true), (&[1, 1, 9], false)] {
+        let folder = TempDir::new().unwrap();
+        let cluster = differing_in(&folder).start_stable(STEADY).await;
+        let raft = Raft::from_addr(cluster[3].actor.clone()).await.unwrap();
+        let from_cursor = || raft.updates(Position::Cursor("worker".into()));
+        drop(from_cursor().await.unwrap());
+        add(&cluster[1], amounts).await;
+
+        trust(&cluster[1], 1).await;
+        add(&cluster[1], &[0, 0, 0]).await;
+        wait_until("the rebuild", async || !set_aside(&folder, 3).is_empty()).await;
+        wait_for_agreement(&cluster[3]).await;
+
+        let mut updates = from_cursor().await.unwrap();
+        let mut commands = Vec::new();
+        while commands.len() < 2 {
+            match in_time(updates.recv()).await.unwrap() {
+                Update::Command { command, .. } => commands.push(command),
+                Update::Snapshot(_) => break,
+                _ => {}
+            }
+        }
+        let expected: &[&[u8]] = if is_equal {
+            &[amounts, &[0, 0, 0]]
+        } else {
+            &[]
+        };
+        assert_eq!(commands, expected);
+        cluster.shut_down().await;
+    }
 }
 
 async fn wait_for_equal_responses(cluster: &Cluster) {

@@ -40,6 +40,7 @@ mod log_crate;
 mod log_lines;
 mod machine;
 mod membership;
+mod minority;
 mod nesting;
 mod new_release;
 mod observe;

@@ -84,7 +84,7 @@ function describeState(member, report) {
   if (member.outvoted && member.state === "unreachable") return member.damaged ? "Stopped, damaged" : "Stopped, outvoted";
   if (member.outvoted) return member.damaged ? "Damaged data" : "Outvoted";
   if (member.outnumbered) return "Refuses requests";
-  if (member.in_minority && member.state === "healthy") return "State differs";
+  if (member.in_minority && !["unreachable", "snapshot"].includes(member.state)) return "State differs";
   switch (member.state) {
     case "healthy": return member.damaged ? "Damaged data" : report.node.leader ? "Healthy" : "Reachable";
     case "unreachable": return `Unreachable ${member.unreachable_ms === null ? "" : formatAge(member.unreachable_ms)}`;

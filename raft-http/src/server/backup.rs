@@ -67,7 +67,7 @@ async fn download_backup(
     } else {
         // Without a majority, this request must leave the permit to a stale backup. The backup confirms again,
         // because a stale one would not wait for a busy state machine.
-        let confirmed = node.raft.addr().send(ReadIndex::for_backup()).await;
+        let confirmed = node.raft.addr().send(ReadIndex::for_operator()).await;
         confirmed
             .map_err(|_| NodeEnded::default())?
             .map_err(BackupError::Read)?;

@@ -278,6 +278,8 @@ fn member_report(member: &MemberReport, report: &ClusterReport) -> wire::MemberR
             UnhealthyReason::Outvoted => {
                 let cause = if member.has_damaged_database {
                     "damaged"
+                } else if !member.is_outvoted {
+                    "in the minority"
                 } else {
                     "outvoted"
                 };
@@ -436,9 +438,7 @@ fn describe_problem(member: &wire::MemberReport) -> Option<String> {
         }
         MemberState::Snapshot => "is receiving a snapshot",
         _ if member.damaged == Some(true) => "has damaged data",
-        _ if member.in_minority == Some(true) => {
-            "is in the minority: take it away from its clients, and run `raftctl compare`"
-        }
+        _ if member.in_minority == Some(true) => "is in the minority: run `raftctl compare`",
         MemberState::CatchingUp => "is catching up",
         _ => return None,
     };

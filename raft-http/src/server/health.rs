@@ -50,6 +50,7 @@ async fn check_ready(node: &Node) -> Result<Health, Problem> {
         NotReady::NoLeader => Code::NoLeader,
         NotReady::Lagging { .. }
         | NotReady::Blocked
+        | NotReady::Converting
         | NotReady::LeaderSilent
         | NotReady::ProgramTooOld
         | NotReady::Outvoted => Code::NotReady,
@@ -103,6 +104,10 @@ fn stops_applying(warning: &HealthWarning) -> bool {
         HealthWarning::DatabaseLocked { .. }
             | HealthWarning::ProgramTooOld { .. }
             | HealthWarning::Outvoted { .. }
+            | HealthWarning::ReplicasDiffer {
+                is_in_minority: true,
+                ..
+            }
     )
 }
 

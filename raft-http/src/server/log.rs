@@ -180,6 +180,7 @@ async fn interrupted(node: Node) -> Problem {
                 Some(
                     NotReady::Lagging { .. }
                     | NotReady::Blocked
+                    | NotReady::Converting
                     | NotReady::LeaderSilent
                     | NotReady::ProgramTooOld
                     | NotReady::Outvoted,

@@ -6,8 +6,9 @@ use std::time::Duration;
 use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
-use raft_actor::Consistency;
+use raft_actor::messages::ReadIndex;
 use raft_actor::sql::{SqlError, SqlHook, Table, Value};
+use raft_actor::{Consistency, ReadError};
 use serde::Serializer as _;
 use serde_json::json;
 use tokio::time::timeout;
@@ -94,7 +95,8 @@ async fn query_sql(
 async fn run_query(node: &Node, hook: &SqlHook, query: SqlQuery) -> Result<Table, Problem> {
     // Queries that wait for the leader must leave the permits to stale queries.
     if !query.stale {
-        node.raft.read_index().await?;
+        let confirmed = node.raft.addr().send(ReadIndex::for_operator()).await;
+        confirmed.unwrap_or(Err(ReadError::NodeEnded))?;
     }
 
     let Ok(_permit) = node.sql_queries.try_acquire() else {

@@ -173,6 +173,7 @@ fn check(commands: &[Command], mut rng: Rng) -> (usize, usize) {
         1..4 => After::Restart,
         4..8 => After::Commit,
         8 => After::Shrink,
+        9 => After::Convert,
         _ => After::Continue,
     };
     assert_equal(commands, &first, &Replica::run(commands, mixed));

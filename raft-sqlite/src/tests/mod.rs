@@ -2,8 +2,11 @@
 //! using real nodes.
 
 mod calls;
+mod checksums;
 mod cluster;
 mod console;
+mod conversion;
+mod costly_statements;
 mod faults;
 mod files;
 mod fingerprints;

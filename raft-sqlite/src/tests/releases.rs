@@ -1,5 +1,6 @@
 //! The second release of a program: a new variant of the command, and migrations that hold back the version switch.
 
+mod failed_switch;
 mod lifetime;
 
 use raft_actor::monitoring::HealthWarning;
@@ -12,7 +13,7 @@ use test_support::asynchronous::wait_until;
 use super::patient;
 use crate::{Application, Connection, Context, Db, Error, Migration, Options};
 
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 enum OldCommand {
     Add(i64),
 }

@@ -1,9 +1,10 @@
 //! Applies the same commands to replicas that batch, restart and restore differently, and compares them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use raft_actor::comparison::{Fingerprint, PartHash};
-use raft_actor::{DiskStateMachine, EntryContext, LogIndex, Record, Term};
+use raft_actor::{DiskStateMachine, EntryContext, Fatal, IsCancelled, LogIndex, Record, Term};
 use tempfile::TempDir;
 
 use super::{Script, rows};
@@ -41,11 +42,7 @@ impl Command {
     }
 
     /// Applies the command as the node would. Returns an error if the node would stop.
-    pub(super) fn apply(
-        &self,
-        batch: &mut Batch<'_, Script>,
-        index: u64,
-    ) -> Result<Answer, raft_actor::Fatal> {
+    pub(super) fn apply(&self, batch: &mut Batch<'_, Script>, index: u64) -> Result<Answer, Fatal> {
         let at = EntryContext::new(LogIndex(index), Term(1), index * 10);
         let stamp = Stamp {
             unix_time_ms: START_MS + index * 300,
@@ -91,6 +88,7 @@ pub(super) enum After {
     Restart,
     Restore,
     Shrink,
+    Convert,
 }
 
 pub(super) struct Replica {
@@ -103,7 +101,7 @@ impl Replica {
         Self::open(tempfile::tempdir().unwrap())
     }
 
-    fn open(folder: TempDir) -> Self {
+    pub(super) fn open(folder: TempDir) -> Self {
         Self {
             machine: Machine::open(folder.path()).unwrap(),
             folder,
@@ -126,11 +124,29 @@ impl Replica {
         replica
     }
 
+    pub(super) fn try_convert(&self) -> Result<Self, Fatal> {
+        let folder = tempfile::tempdir().unwrap();
+        let never: IsCancelled = Arc::new(|| false);
+        self.machine.convert(folder.path(), &never)?;
+        Ok(Self::open(folder))
+    }
+
+    /// Returns a copy with checksums.
+    pub(super) fn convert(self) -> Self {
+        let replica = self.try_convert().unwrap();
+        assert!(!replica.machine.lacks_checksums());
+        replica
+    }
+
     pub(super) fn restore(self) -> Self {
         let mut bytes = Vec::new();
-        let folder = tempfile::tempdir().unwrap();
         self.machine.snapshot().unwrap()(&mut bytes).unwrap();
-        Machine::restore(folder.path(), 0, &mut bytes.as_slice()).unwrap();
+        Self::from_snapshot(&bytes)
+    }
+
+    pub(super) fn from_snapshot(mut bytes: &[u8]) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        Machine::restore(folder.path(), 0, &mut bytes).unwrap();
         Self::open(folder)
     }
 
@@ -166,6 +182,7 @@ impl Replica {
                 After::Restart => replica.restart(),
                 After::Restore => replica.restore(),
                 After::Shrink => replica.shrink(),
+                After::Convert => replica.convert(),
                 After::Continue | After::Commit => replica,
             };
         }

@@ -116,7 +116,15 @@ mod slow {
     #[test]
     #[ignore = "slow"]
     fn replicas_that_restart_restore_or_shrink_agree_on_each_scenario() {
-        run_all(false, &[After::Restart, After::Restore, After::Shrink]);
+        run_all(
+            false,
+            &[
+                After::Restart,
+                After::Restore,
+                After::Shrink,
+                After::Convert,
+            ],
+        );
     }
 
     #[test]

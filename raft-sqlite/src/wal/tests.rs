@@ -21,7 +21,7 @@ impl Database {
         let writer = ffi::open(&file, OpenFlags::default()).unwrap();
         let sql = "PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF; CREATE TABLE a (x)";
         writer.execute_batch(sql).unwrap();
-        let pool = Arc::new(Pool::new(file, folder.path().to_owned(), |_| Ok(())));
+        let pool = Arc::new(Pool::new(file, false, folder.path().to_owned(), |_| Ok(())));
         Self {
             writer,
             pool,
@@ -133,6 +133,7 @@ fn the_last_pass_includes_the_running_transaction_and_delays_the_next_one() {
     let copier = WalCopier {
         shared,
         thread: None,
+        wal_file: worker.wal_file.try_clone().unwrap(),
     };
     copier.before_transaction().unwrap();
     let pass = std::thread::spawn(move || (worker.copy(0).unwrap(), worker));

@@ -17,6 +17,7 @@
 //!   survives the end of the process but not a power failure. It is synced after [`SYNC_INTERVAL`], when the store is
 //!   closed, and after the first frame of a segment, so that the loss of the newest segment is always noticed.
 //! - The mark of a RocksDB folder has version 1, so that older releases can open it. All others have version 3.
+//!   Both get version 5 before the log gets a switch to library version 4.
 //! - Between two syncs, only one slot is written, and never the one that was synced last. So a power failure damages at
 //!   most one slot. If both slots are damaged, a power failure is not the cause.
 
@@ -35,7 +36,7 @@ use crate::{
     folder::{files::private_file_options, sync_folder},
     format::{
         StoredField,
-        checksummed::{self, VERSION_1, VERSION_3},
+        checksummed::{self, VERSION_1, VERSION_3, VERSION_5},
         fields, read, read_owner,
     },
     platform::{self, FileExt},
@@ -73,6 +74,8 @@ pub(crate) struct MarkRecord {
     pub(crate) frame: FrameId,
     /// If a conversion to the other kind of store has disabled the folder, the random id of that conversion.
     pub(crate) conversion_id: Option<u64>,
+    /// Whether the releases before library version 4 must refuse the folder. The version of the record stores this.
+    pub(crate) has_format_5: bool,
 }
 
 impl MarkRecord {
@@ -85,6 +88,7 @@ impl MarkRecord {
             store,
             frame: FrameId::default(),
             conversion_id: None,
+            has_format_5: false,
         }
     }
 
@@ -235,6 +239,15 @@ impl Mark {
         self.sync_both_copies()
     }
 
+    /// Makes the releases before library version 4 refuse the folder. Both copies of the record are synced.
+    pub(crate) fn raise_to_format_5(&mut self) -> Result<(), StorageError> {
+        if self.record.has_format_5 {
+            return Ok(());
+        }
+        self.record.has_format_5 = true;
+        self.sync_both_copies()
+    }
+
     /// Records what is synced in the database, and syncs the mark file.
     pub(crate) fn write_synced(&mut self, claim: DurableState) -> Result<(), StorageError> {
         self.record.required = claim;
@@ -312,7 +325,13 @@ impl Mark {
 pub(crate) fn encode(sequence: u64, record: &MarkRecord) -> Vec<u8> {
     let mut value = Vec::with_capacity(COPY_LEN);
     let is_version_1 = record.store == StoreKind::RocksDb && record.conversion_id.is_none();
-    let version = if is_version_1 { VERSION_1 } else { VERSION_3 };
+    let version = if record.has_format_5 {
+        VERSION_5
+    } else if is_version_1 {
+        VERSION_1
+    } else {
+        VERSION_3
+    };
     checksummed::begin_with_version(version, &mut value);
 
     sequence.write(&mut value);
@@ -375,7 +394,7 @@ fn read_copy(file: &File, at: u64) -> std::io::Result<Result<(u64, MarkRecord), 
 
 pub(crate) fn decode(slot: &[u8; COPY_LEN]) -> Result<(u64, MarkRecord), Damage> {
     let value = slot.strip_prefix(MAGIC).ok_or(Damage::Checksum)?;
-    let input = &mut checksummed::verify_up_to(VERSION_3, MAGIC, value)?;
+    let input = &mut checksummed::verify_up_to(VERSION_5, MAGIC, value)?;
 
     let sequence = read(input)?;
     let record = MarkRecord {
@@ -389,6 +408,7 @@ pub(crate) fn decode(slot: &[u8; COPY_LEN]) -> Result<(u64, MarkRecord), Damage>
         },
         frame: read(input)?,
         conversion_id: read(input)?,
+        has_format_5: value[0] == VERSION_5,
     };
     Ok((sequence, record))
 }

@@ -25,13 +25,13 @@ use crate::{FolderSpace, StorageError, platform};
 pub(crate) const STATE_FOLDER: &str = "state";
 /// The folder in which a node keeps a state that has differed from the other replicas.
 pub(crate) const SET_ASIDE_FOLDER: &str = "set-aside";
-/// The folder in `state` in which a node tries to restore a snapshot.
+/// The folder in `state` in which a node tries to restore a snapshot, or converts its database.
 const TRIAL_FOLDER: &str = "trial";
 const PARTIAL_SUFFIX: &str = ".part";
 
 /// The folders of a state machine's own database.
 #[doc(hidden)]
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct StateFolders(PathBuf);
 
 impl StateFolders {
@@ -103,9 +103,40 @@ impl StateFolders {
         let _ = fs::remove_dir_all(self.0.join(TRIAL_FOLDER));
     }
 
+    fn next_number(&self) -> Result<u64, StorageError> {
+        Ok(self.list()?.pop().map_or(1, |(number, ..)| number + 1))
+    }
+
+    /// Calls `fill` with an empty folder, and makes what it has written durable. The current database stays current until
+    /// [`switch_to_next`](Self::switch_to_next). After an error, the folder is deleted.
+    pub fn prepare_next<E: From<StorageError>>(
+        &self,
+        fill: impl FnOnce(&Path) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.remove_trial_folder();
+        let folder = self.0.join(TRIAL_FOLDER);
+        create_private_folder(&folder).map_err(StorageError::io("create", &folder))?;
+
+        fill(&folder)
+            .and_then(|()| Ok(sync_contents(&folder)?))
+            .inspect_err(|_| self.remove_trial_folder())
+    }
+
+    /// Makes the folder from [`prepare_next`](Self::prepare_next) current, and deletes the previous one, whose database
+    /// must be closed. Returns the new path.
+    pub fn switch_to_next(&self) -> Result<PathBuf, StorageError> {
+        let prepared = self.0.join(TRIAL_FOLDER);
+        let next = self.0.join(self.next_number()?.to_string());
+        platform::rename_folder(&prepared, &next).map_err(StorageError::io("rename", &prepared))?;
+        sync_folder(&self.0)?;
+
+        self.remove_old();
+        Ok(next)
+    }
+
     /// Gives up the current database, and returns an empty folder for the next one.
     pub fn begin(&self) -> Result<PathBuf, StorageError> {
-        let number = self.list()?.pop().map_or(1, |(number, ..)| number + 1);
+        let number = self.next_number()?;
         let part = self.0.join(format!("{number}{PARTIAL_SUFFIX}"));
         for dir in [&self.0, &part] {
             create_private_folder(dir).map_err(StorageError::io("create", dir))?;
@@ -118,18 +149,7 @@ impl StateFolders {
 
     /// Makes the folder from [`begin`](Self::begin) durable and current. Returns its new path.
     pub fn finish(&self, part: &Path) -> Result<PathBuf, StorageError> {
-        visit(part, &mut |path, metadata| {
-            if metadata.is_dir() {
-                return sync_folder(path);
-            }
-
-            // Windows syncs only files that are open for writing.
-            private_file_options()
-                .open(path)
-                .or_else(|_| fs::File::open(path))
-                .and_then(|file| platform::sync_all(&file, path))
-                .map_err(StorageError::io("sync", path))
-        })?;
+        sync_contents(part)?;
 
         let complete = part.with_extension("");
         platform::rename_folder(part, &complete).map_err(StorageError::io("rename", part))?;
@@ -164,6 +184,22 @@ impl StateFolders {
     pub fn space(&self) -> Option<FolderSpace> {
         FolderSpace::measure(parent(&self.0)?)
     }
+}
+
+/// Syncs all files and folders in `folder`, and `folder` itself.
+fn sync_contents(folder: &Path) -> Result<(), StorageError> {
+    visit(folder, &mut |path, metadata| {
+        if metadata.is_dir() {
+            return sync_folder(path);
+        }
+
+        // Windows syncs only files that are open for writing.
+        private_file_options()
+            .open(path)
+            .or_else(|_| fs::File::open(path))
+            .and_then(|file| platform::sync_all(&file, path))
+            .map_err(StorageError::io("sync", path))
+    })
 }
 
 /// Moves a disputed database to the folder `set-aside`. The node could otherwise prefer that database to the new

@@ -23,6 +23,9 @@ pub(crate) const VERSION_2: u8 = 2;
 pub(crate) const VERSION_3: u8 = 3;
 /// The version of the header of a checkpoint, which older releases would take for a snapshot with the whole state.
 pub(crate) const VERSION_4: u8 = 4;
+/// The version of the mark file once the log has had a switch to library version 4. An older release would write to a
+/// SQLite database without updating the checksums of its pages.
+pub(crate) const VERSION_5: u8 = 5;
 /// The length in bytes of the version and the checksum that precede the body of a value.
 pub(crate) const HEADER_LEN: usize = 5;
 

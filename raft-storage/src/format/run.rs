@@ -142,6 +142,16 @@ fn is_version_switch(entry: &Entry) -> bool {
     entry.kind == EntryKind::Command && entry.data.first() == Some(&VERSION_SWITCH)
 }
 
+/// Whether `entry` switches the cluster to library version 4 or later. That version follows the tag and the log time.
+pub(crate) fn needs_format_5(entry: &Entry) -> bool {
+    is_version_switch(entry)
+        && entry
+            .data
+            .get(9..)
+            .and_then(<[u8]>::first_chunk)
+            .is_some_and(|library| u32::from_be_bytes(*library) >= 4)
+}
+
 fn encode_length(length: usize) -> [u8; 4] {
     let length = u32::try_from(length).expect("no entry has 4 GiB");
     length.to_be_bytes()

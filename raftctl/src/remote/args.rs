@@ -132,7 +132,8 @@ pub(crate) enum ClusterCommand {
     /// A majority is more than half of all voters, and at least two nodes. Without one, the verdict is `tie`. Learners do not
     /// count. Nor does a node that has received its state in a snapshot, until a comparison finds all replicas equal.
     ///
-    /// A node whose state differs from the majority's hands over the leadership, and `backup` prefers the other nodes. The
+    /// A node whose state differs from the majority's hands over the leadership, and stops serving until a majority has its
+    /// state. `sql` and `backup` prefer the other nodes, but read that node if you give only its URL. The
     /// nodes repeat the comparison until they are equal. Meanwhile, `remove` needs --force, and a node that needs a snapshot
     /// first sets its state aside. An outvoted node delivers nothing and does not compact its log. It serves again when a
     /// majority has its responses, or when you trust a node. If it is too far behind to be compared, trust another node, and

@@ -73,6 +73,12 @@ pub(super) async fn run(nodes: &[Client], args: &SqlArgs, out: &mut Out) -> anyh
             ..explain(error.into())
         })?;
 
+    if candidates.replicas_differ() {
+        eprintln!(
+            "warning: the replicas differ, so these rows may be wrong. Run `raftctl compare`"
+        );
+    }
+
     out.json(|| json!(rows))?;
     if args.csv {
         print_csv(&rows, out)?;

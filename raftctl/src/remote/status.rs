@@ -401,7 +401,9 @@ fn state(member: &MemberReport) -> String {
     match member.state {
         MemberState::Unreachable if member.outvoted == Some(true) => format!("stopped, {cause}"),
         _ if member.outvoted == Some(true) => cause.to_owned(),
-        MemberState::Healthy if member.in_minority == Some(true) => "differs".to_owned(),
+        MemberState::Healthy | MemberState::CatchingUp if member.in_minority == Some(true) => {
+            "differs".to_owned()
+        }
         MemberState::Healthy if member.damaged == Some(true) => "damaged".to_owned(),
         MemberState::Healthy => "healthy".to_owned(),
         MemberState::Unreachable => match member.unreachable_ms {

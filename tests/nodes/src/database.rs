@@ -248,7 +248,7 @@ impl DiskTransaction for Transaction<'_> {
         match call {
             MachineCall::Apply(at, command) => answer = self.machine.apply(at, command),
             MachineCall::Deadline(at) => self.machine.on_deadline(at),
-            MachineCall::VersionChanged(_, from, to) => self.machine.version_changed(from, to),
+            MachineCall::VersionChanged { from, to, .. } => self.machine.version_changed(from, to),
         }
         let mut database = self.machine.database().map_err(ApplyError::fatal)?;
         let written = database.fail_at_random(25, Event::CallFailed);

@@ -7,6 +7,7 @@ use std::time::Instant;
 use raft_core::{Entry, LogId, LogIndex, SnapshotMeta};
 use raft_storage::{ReadEntries, StorageError};
 
+use super::converting::Conversion;
 use crate::NodeFailure;
 use crate::delivery::applier::{
     Applier, ApplierPorts, ENTRIES_PER_CLOCK_CHECK, MAX_READ_BYTES, SLOW_COMMAND_MEMORY,
@@ -47,6 +48,10 @@ impl<P: ApplierPorts> Applier<P> {
         let ended = self.ports.now();
         if ended >= began + SLOW_TIME_SLICE {
             self.expects_slow_commands_until = ended + SLOW_COMMAND_MEMORY;
+        }
+
+        if self.is_on_disk {
+            self.convert_if_small();
         }
 
         let progress = self.replica.borrow().progress();
@@ -329,6 +334,7 @@ impl<P: ApplierPorts> Applier<P> {
         }
 
         self.replica.borrow_mut().is_halted = false;
+        self.conversion = Conversion::default();
         self.publish_database();
         let took = self.ports.now().saturating_duration_since(began);
         tracing::info!(%last, "restored a snapshot in {took:?}");
@@ -338,7 +344,13 @@ impl<P: ApplierPorts> Applier<P> {
         // Clear the cached entries: the snapshot has replaced the old log, and does not record which of the old
         // commands were skipped, for example as duplicates.
         self.ports.log().recent.borrow_mut().clear();
-        self.set_log_start(last.index.next(), last);
+
+        // A rebuild has already recorded the snapshot, and may have kept some entries before it.
+        let first = match self.ports.log().log_start.get() {
+            (first, snapshot) if snapshot == last => first,
+            _ => last.index.next(),
+        };
+        self.set_log_start(first, last);
 
         let cluster = self.replica.borrow().snapshot_cluster_id;
         let bytes = snapshot_file::size_bytes(self.snapshots.as_ref(), last);

@@ -32,7 +32,8 @@ impl<P: ApplierPorts> Applier<P> {
         if notes.is_in_doubt {
             self.replica.borrow_mut().outcomes.has_new_doubt = false;
         }
-        if notes.is_in_doubt || before.is_in_doubt {
+        if notes.is_in_doubt || before.is_in_doubt || notes.is_in_minority != before.is_in_minority
+        {
             self.publish_outvoting();
             self.resume_later();
         }
@@ -140,7 +141,7 @@ impl<P: ApplierPorts> Applier<P> {
         let Some(notes) = self.notes_for_digests() else {
             return;
         };
-        if notes.is_copy || self.replica.borrow().may_be_wrong() {
+        if notes.is_copy || self.replica.borrow().is_unconfirmed() {
             let message = FromDelivery::DigestWithoutVote(index, digest, announced);
             self.ports.send_to_node(message);
             return;
@@ -158,11 +159,15 @@ impl<P: ApplierPorts> Applier<P> {
     }
 
     /// Checks that the state machine can restore a snapshot, and saves the state that the snapshot will replace. To save
-    /// the files of a damaged database, this halts the replica and closes the database.
+    /// the files of a damaged database, this halts the replica and closes the database. Returns the first entry whose outcome
+    /// the snapshot knows.
     ///
     /// # Errors
     /// The snapshot must then not replace the state. After [`SetAsideError::Outdated`], a later attempt can succeed.
-    pub(super) fn set_state_aside(&mut self, request: &SetAside) -> Result<(), SetAsideError> {
+    pub(super) fn set_state_aside(
+        &mut self,
+        request: &SetAside,
+    ) -> Result<LogIndex, SetAsideError> {
         // Only a snapshot that is newer than the state is restored.
         let applied = self.applied_index();
         if request.snapshot.index <= applied {
@@ -184,7 +189,7 @@ impl<P: ApplierPorts> Applier<P> {
 
     /// Implements [`set_state_aside`](Self::set_state_aside) for a state in memory. The check overwrites such a state,
     /// so the state is saved first, and put back afterwards.
-    fn set_memory_aside(&mut self, request: &SetAside) -> Result<(), SetAsideError> {
+    fn set_memory_aside(&mut self, request: &SetAside) -> Result<LogIndex, SetAsideError> {
         let applied = self.applied_index();
         let replica = Rc::clone(&self.replica);
         let replica = &mut *replica.borrow_mut();
@@ -210,9 +215,9 @@ impl<P: ApplierPorts> Applier<P> {
 
     /// Implements [`set_state_aside`](Self::set_state_aside) for a database. It is saved as a snapshot if it can write
     /// one, and otherwise as a copy of its files.
-    fn set_database_aside(&mut self, request: &SetAside) -> Result<(), SetAsideError> {
+    fn set_database_aside(&mut self, request: &SetAside) -> Result<LogIndex, SetAsideError> {
         let replica = Rc::clone(&self.replica);
-        replica
+        let first_tracked = replica
             .borrow_mut()
             .check_restore(self.snapshots.as_ref(), request.snapshot)
             .map_err(SetAsideError::RestoreDatabase)?;
@@ -222,14 +227,15 @@ impl<P: ApplierPorts> Applier<P> {
             match self.save(request, SavedState::Snapshot(write)) {
                 // A node forgets damage when it restarts, so the database can be damaged even without `is_damaged`.
                 Err(SetAsideError::Write(error)) if Damage::of(&error).is_some() => {}
-                saved => return saved,
+                saved => return saved.map(|()| first_tracked),
             }
         }
 
         // The files are consistent only while the database is closed.
         self.halt();
         replica.borrow_mut().close();
-        self.save(request, SavedState::Files)
+        self.save(request, SavedState::Files)?;
+        Ok(first_tracked)
     }
 
     /// Saves the state, unless an earlier attempt has saved the same state.

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use raft_core::LogId;
+use raft_core::{LogId, LogIndex};
 use raft_storage::Snapshots;
 
 use crate::delivery::replica::{Replica, Stall};
@@ -37,9 +37,14 @@ impl Replica {
         self.notes.outvoted_at.is_some() || self.is_halted
     }
 
+    /// Whether the state is outvoted or in doubt, so that it gets no snapshot, and its responses have no vote.
+    pub(crate) fn is_unconfirmed(&self) -> bool {
+        self.is_outvoted() || self.notes.is_in_doubt || self.outcomes.has_new_doubt
+    }
+
     /// Whether the state may be wrong, so that nothing that depends on it may reach a caller or a subscriber.
     pub(crate) fn may_be_wrong(&self) -> bool {
-        self.is_outvoted() || self.notes.is_in_doubt || self.outcomes.has_new_doubt
+        self.is_unconfirmed() || self.notes.is_in_minority
     }
 
     /// Whether a rebuild has stopped applying, so that the leader's snapshot can be newer than the state.
@@ -64,12 +69,13 @@ impl Replica {
     }
 
     /// Checks that the state machine can restore a snapshot. A database does that in a folder of its own. A state in
-    /// memory is overwritten, and the caller must then [put it back](Self::put_back).
+    /// memory is overwritten, and the caller must then [put it back](Self::put_back). Returns the first entry whose
+    /// outcome the snapshot knows.
     pub(crate) fn check_restore(
         &mut self,
         snapshots: &dyn Snapshots,
         last: LogId,
-    ) -> Result<(), String> {
+    ) -> Result<LogIndex, String> {
         self.retrying_restore(|replica| {
             let opened = snapshot_file::open(snapshots, last)?;
             let versions = opened.ledger.versions();
@@ -78,6 +84,7 @@ impl Replica {
             }
             let mut from = opened.machine_reader.ok_or("it has no state")?;
 
+            let first_tracked = opened.ledger.first_tracked();
             let own = std::mem::replace(&mut replica.ledger, opened.ledger);
             let restored = match replica.journal {
                 Some(_) => {
@@ -86,7 +93,7 @@ impl Replica {
                 None => replica.restore_machine(&mut from),
             };
             replica.ledger = own;
-            restored
+            restored.map(|()| first_tracked)
         })
     }
 

@@ -79,7 +79,12 @@ impl Replica {
                 let needs_deadline =
                     self.journal.is_some() && previous.library != to.library && to.library >= 3;
                 if previous.machine != to.machine || needs_deadline {
-                    let switch = MachineCall::VersionChanged(at, previous.machine, to.machine);
+                    let switch = MachineCall::VersionChanged {
+                        at,
+                        from: previous.machine,
+                        to: to.machine,
+                        is_new_cluster,
+                    };
                     drop(self.call(batch, index, switch)?);
                 }
                 Ok(None)

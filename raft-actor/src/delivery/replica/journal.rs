@@ -127,7 +127,9 @@ impl Batch<'_> {
                 match call {
                     MachineCall::Apply(at, command) => answer = machine.apply(at, command),
                     MachineCall::Deadline(at) => machine.on_deadline(at),
-                    MachineCall::VersionChanged(_, from, to) => machine.version_changed(from, to),
+                    MachineCall::VersionChanged { from, to, .. } => {
+                        machine.version_changed(from, to)
+                    }
                 }
                 *deadline_ms = machine.next_deadline();
                 answer

@@ -81,7 +81,7 @@ impl<P: Ports> Group<P> {
         None
     }
 
-    fn other_voters(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn other_voters(&self) -> impl Iterator<Item = NodeId> {
         let voters = self.view.raft().map(|raft| &raft.configuration().voters);
         voters
             .into_iter()

@@ -2,6 +2,8 @@
 //!
 //! Invariants:
 //! - A difference stays noted until a comparison no longer finds it, or an operator has decided it.
+//! - A node leaves the minority when a majority has its state, when no other voter could serve, or by an operator's decision.
+//!   A tie changes nothing, because one stopped node of the majority is enough for a tie.
 //! - An outvoted node keeps applying entries and keeps its whole log, so its state is still there to be trusted. It
 //!   serves again when a majority has the same responses, or when it no longer compares responses.
 
@@ -15,13 +17,9 @@ use raft_storage::notes::{
 use super::RESPONSES;
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, ToDelivery};
-use crate::group::serving::successor::Reason;
 use crate::message::compare::{ComparedMember, Comparison, Verdict};
 use crate::monitoring::{HealthWarning, HistoryKind};
 
-/// The minimum time between two transfers of the leadership. An election or an operator can return the leadership to
-/// this node at once.
-const HANDOVER_INTERVAL: Duration = Duration::from_secs(10);
 /// An outvoted node logs the growth of its log at this size, and again each time the growth has doubled.
 const FIRST_LOGGED_GROWTH_BYTES: u64 = 1 << 20;
 
@@ -30,7 +28,6 @@ pub(super) struct Findings {
     agreed: LogIndex,
     /// When the current difference was found, or when this process started.
     pub(super) differs_since: Instant,
-    next_handover_at: Instant,
     next_logged_growth_bytes: u64,
 }
 
@@ -39,7 +36,6 @@ impl Findings {
         Self {
             agreed: LogIndex::ZERO,
             differs_since: now,
-            next_handover_at: now,
             next_logged_growth_bytes: FIRST_LOGGED_GROWTH_BYTES,
         }
     }
@@ -187,6 +183,8 @@ impl<P: Ports> Group<P> {
                     .all(|member| self.is_outvoted(member.id) || !votes(member.id));
                 if covers_serving_voters {
                     self.clear_difference();
+                } else if self.has_majority_in(found) {
+                    self.set_note(MINORITY, None);
                 }
             }
             Verdict::MinorityDiffers => {
@@ -195,7 +193,7 @@ impl<P: Ports> Group<P> {
                     .filter(|member| member.is_in_minority)
                     .map(|member| member.id.0)
                     .collect();
-                tracing::error!(%index, ?minority, "a minority of the replicas differs in {parts}: take that minority away from its clients, replace no node, and run `raftctl compare`");
+                tracing::error!(%index, ?minority, "a minority of the replicas differs in {parts}: that minority does not serve. It may be right, so replace no node, and run `raftctl compare`");
 
                 let is_in_minority = found
                     .member(self.view.id)
@@ -215,6 +213,12 @@ impl<P: Ports> Group<P> {
                 self.note_difference(index);
             }
         }
+    }
+
+    /// Whether a majority has taken part in a comparison that has found no difference.
+    fn has_majority_in(&self, found: &Comparison) -> bool {
+        let configuration = self.view.raft().map(|raft| raft.configuration());
+        configuration.is_some_and(|it| found.confirms(self.view.id, it))
     }
 
     /// Notes a difference at `index`, which this node must have applied.
@@ -271,17 +275,6 @@ impl<P: Ports> Group<P> {
         if notes.outvoted_at.is_some_and(|at| at <= index) && !notes.is_rebuilding {
             tracing::warn!(%index, "this node serves again, because a majority has the same responses");
             self.set_note(OUTVOTED, None);
-        }
-    }
-
-    /// A leader in the minority would give its state to every node that needs a snapshot.
-    pub(super) fn hand_over_if_in_minority(&mut self) {
-        let now = self.view.now.instant;
-        if self.comparer.own.is_in_minority
-            && now >= self.comparer.findings.next_handover_at
-            && self.hand_over(Reason::InMinority)
-        {
-            self.comparer.findings.next_handover_at = now + HANDOVER_INTERVAL;
         }
     }
 

@@ -23,7 +23,7 @@ const MIN_RECHECK_PAUSE: Duration = Duration::from_secs(5);
 
 impl<P: Ports> Group<P> {
     /// Whether a running member has yet to deliver its result for the newest marker.
-    pub(super) fn is_comparing(&self) -> bool {
+    pub(crate) fn is_comparing(&self) -> bool {
         let view = &self.view;
         let (marker, since) = self.comparer.marker;
         let waited = view.now.instant - since;
@@ -62,16 +62,21 @@ impl<P: Ports> Group<P> {
         let view = &self.view;
         let differs = notes.differs_at.is_some();
 
+        // A node in the minority does not serve, but has the most to gain, for example during a rolling upgrade.
+        let can_take_part = |id| {
+            view.can_serve(id) || (id == view.id && notes.is_in_minority && view.has_recent_state())
+        };
+
         // The verdict probably changes if a member has missed the last comparison, or has begun a rebuild since.
         let has_changed = |(id, status): (NodeId, &ReplicaStatus)| {
             if status.marker < marker.max(LogIndex(1)) {
-                view.can_serve(id)
+                can_take_part(id)
             } else {
                 status.is_rebuilding && differs
             }
         };
         let has_doubt = (notes.is_copy || differs)
-            && view.can_serve(view.id)
+            && can_take_part(view.id)
             && self.live_statuses().any(has_changed);
 
         // A command or an edit can also end a difference.

@@ -6,9 +6,10 @@
 //!
 //! Invariants:
 //! - A majority can be wrong, so no node discards its state on its own judgement.
-//! - A fingerprint that differs or fails only causes a warning. Only different [responses](crate::delivery::compare::digests)
-//!   and an operator's decision take a node out of service. Such a node is *outvoted*. A node in [`doubt`] waits
-//!   for a comparison before it serves.
+//! - A node whose fingerprint is in the *minority* does not serve, but otherwise works as usual. A tie or a fingerprint that
+//!   fails only causes a warning.
+//! - Different [responses](crate::delivery::compare::digests) and an operator's decision make a node *outvoted*, which also
+//!   freezes its snapshot and its log. A node in [`doubt`] waits for a comparison before it serves.
 //! - A node whose state came from another node's snapshot is a *copy* until all voters agree. A copy has no vote in
 //!   comparisons. The [note](raft_storage::notes) that marks it as a copy is durable before the snapshot is.
 
@@ -211,7 +212,6 @@ impl<P: Ports> Group<P> {
         if self.view.life.running().is_some() {
             self.comparer.own.wants_marker_after = self.resolve_doubt().max(self.wanted_marker());
             self.write_due_marker();
-            self.hand_over_if_in_minority();
             self.log_growth_while_outvoted();
             self.continue_rebuild();
             self.serve_rebuilds();

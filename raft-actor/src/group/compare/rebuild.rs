@@ -1,7 +1,7 @@
 //! Replaces a disputed state with a snapshot from the leader.
 //!
 //! That happens in two cases: an operator has trusted another node, or a node that still serves is so far behind that it
-//! needs a snapshot. In a *rebuild*, the first case, the node keeps its id, its vote and its log. It asks for a snapshot,
+//! needs a snapshot. In a *rebuild*, the first case, the node keeps its id and its vote. It asks for a snapshot,
 //! records that snapshot as if it had taken it, and restores it.
 //!
 //! Invariants:
@@ -40,6 +40,10 @@ pub(super) struct Rebuild {
     retry_at: Option<Instant>,
     /// The pause after the last attempt, or zero if that attempt has succeeded.
     pause: Duration,
+    /// Whether only this node's responses differ from those of the trusted node. A restart forgets this.
+    pub(super) has_trusted_state: bool,
+    /// From this entry on, the snapshot that is being installed knows which commands were duplicates or were refused.
+    first_tracked: LogIndex,
     /// When this leader may next send a snapshot to each outvoted peer.
     pub(super) next_transfers: BTreeMap<NodeId, Instant>,
 }
@@ -137,7 +141,7 @@ impl<P: Ports> Group<P> {
         self.comparer.rebuild.stage = Stage::Preparing(arrived, reply);
     }
 
-    pub(crate) fn on_state_set_aside(&mut self, result: Result<(), SetAsideError>) {
+    pub(crate) fn on_state_set_aside(&mut self, result: Result<LogIndex, SetAsideError>) {
         let is_rebuilding = self.notes.summary().is_rebuilding;
         let rebuild = &mut self.comparer.rebuild;
         let Stage::Preparing(arrived, reply) = std::mem::take(&mut rebuild.stage) else {
@@ -148,7 +152,8 @@ impl<P: Ports> Group<P> {
         rebuild.retry_now();
 
         match result {
-            Ok(()) => {
+            Ok(first_tracked) => {
+                rebuild.first_tracked = first_tracked;
                 self.install_snapshot(arrived, reply);
                 return;
             }
@@ -184,10 +189,16 @@ impl<P: Ports> Group<P> {
             return false;
         }
 
-        // The snapshot's ledger may have forgotten which earlier commands were duplicates, so subscribers must not
-        // receive those entries from this node's log.
+        // Subscribers must not receive entries whose outcomes the snapshot's ledger has forgotten, nor commands that have
+        // led to another state. A node with an equal state keeps the other entries, so that its cursors continue.
+        let rebuild = &self.comparer.rebuild;
+        let kept_entries = if rebuild.has_trusted_state {
+            last.index.next().0.saturating_sub(rebuild.first_tracked.0)
+        } else {
+            0
+        };
         if let Lifecycle::Running(raft) = &mut self.view.life {
-            raft.set_compaction_limits(0, 0);
+            raft.set_compaction_limits(kept_entries, 0);
         }
         self.step(Input::SnapshotTaken(meta.clone()));
         self.comparer.rebuild.stage = Stage::Recording(meta);

@@ -258,9 +258,14 @@ impl<P: Ports> Group<P> {
                 return;
             }
 
+            let has_fingerprints = self.comparer.own.version.is_some();
+            self.comparer.rebuild.has_trusted_state =
+                has_fingerprints && self.has_same_fingerprint(trusted, index, false);
             self.comparer.rebuild.retry_now();
             self.set_note(REBUILD, decided_at);
-        } else if trusted == self.view.id || self.has_same_fingerprint(trusted, index) {
+        } else if trusted == self.view.id
+            || self.has_same_fingerprint(trusted, index, self.view.config.compare_responses)
+        {
             tracing::warn!(%index, "an operator has trusted node {trusted}, and this node has the same state");
             self.set_note(DOUBT, None);
             self.end_outvoting();
@@ -271,11 +276,11 @@ impl<P: Ports> Group<P> {
     }
 
     /// Whether this node and node `id` have reported the same fingerprint for the marker at `index`.
-    fn has_same_fingerprint(&self, id: NodeId, index: LogIndex) -> bool {
+    fn has_same_fingerprint(&self, id: NodeId, index: LogIndex, covers_responses: bool) -> bool {
         let parts = |id| {
             let status = self.replica_status(id).filter(|it| it.marker == index)?;
             let parts = status.parts.as_ref()?.as_ref().ok()?;
-            Some(compared_parts(parts, self.view.config.compare_responses))
+            Some(compared_parts(parts, covers_responses))
         };
         parts(id).is_some() && parts(id) == parts(self.view.id)
     }

@@ -51,6 +51,9 @@ pub(crate) struct ReplicaStatus {
     /// Whether the sender has turned `compare_responses` off. Its fingerprint still has the part for the responses.
     #[serde(default)]
     pub(super) ignores_responses: bool,
+    /// Whether the sender waits for its turn to [convert](crate::group::conversion) its database, or is converting it.
+    #[serde(default)]
+    pub(super) wants_conversion: bool,
 }
 
 /// An operator's decision about which replica is correct.
@@ -81,9 +84,11 @@ impl<P: Ports> Group<P> {
         own.is_rebuilding = notes.is_rebuilding;
         own.is_in_minority = notes.is_in_minority;
         own.is_damaged = is_damaged;
+        own.wants_conversion = self.memory.wants_conversion();
         own.waits_at_variant = self.ports.applied().waits_at_variant && self.snapshots.is_on_disk;
 
         self.view.serving.is_outvoted = own.is_outvoted || notes.is_in_doubt;
+        self.view.serving.is_in_minority = notes.is_in_minority;
         self.comparer
             .outvoted_gauge
             .set_count(own.is_outvoted.into());
@@ -131,6 +136,11 @@ impl<P: Ports> Group<P> {
 
     pub(crate) fn is_in_minority(&self, id: NodeId) -> bool {
         self.replica_status(id).is_some_and(|it| it.is_in_minority)
+    }
+
+    /// Returns `None` if the member has not sent its status yet.
+    pub(crate) fn wants_conversion(&self, id: NodeId) -> Option<bool> {
+        self.replica_status(id).map(|it| it.wants_conversion)
     }
 
     pub(crate) fn receive_replica_status(&mut self, from: NodeId, data: &[u8]) {

@@ -94,6 +94,15 @@ impl Comparison {
         self.compared().find(|it| it.id == id)
     }
 
+    /// Whether a majority of the voters was compared, in a comparison without a difference. Among the copies, only member
+    /// `id` counts: the others may have their states from it.
+    pub(super) fn confirms(&self, id: NodeId, configuration: &Configuration) -> bool {
+        is_majority(configuration, |voter| {
+            self.member(voter)
+                .is_some_and(|it| !it.is_copy || it.id == id)
+        })
+    }
+
     /// Whether the responses differ, although the verdict does not show it.
     pub(super) fn has_ignored_difference(&self) -> bool {
         let mut hashes = self.compared().map(|member| member.ignored_responses);
@@ -214,17 +223,23 @@ fn most_common_version<'a>(statuses: impl Iterator<Item = &'a ReplicaStatus>) ->
     version
 }
 
-/// Whether a majority of the voters has voted for `fingerprint`. During a change of the voters, that must hold for both
-/// the old and the new ones, as in an election.
+/// Whether a majority of the voters has voted for `fingerprint`.
 fn has_majority(fingerprint: &Parts, configuration: &Configuration, ballots: &Ballots<'_>) -> bool {
+    is_majority(configuration, |id| {
+        ballots
+            .get(&id)
+            .is_some_and(|ballot| ballot.votes_for(fingerprint))
+    })
+}
+
+/// Whether a majority of the voters `agrees`. During a change of the voters, that must hold for both the old and the new
+/// ones, as in an election.
+fn is_majority(configuration: &Configuration, agrees: impl Fn(NodeId) -> bool) -> bool {
     [&configuration.voters, &configuration.voters_outgoing]
         .into_iter()
         .filter(|voters| !voters.is_empty())
         .all(|voters| {
-            let votes = ballots
-                .iter()
-                .filter(|(id, ballot)| voters.contains(id) && ballot.votes_for(fingerprint))
-                .count();
+            let votes = voters.iter().filter(|id| agrees(**id)).count();
             votes >= majority(voters.len()).max(MIN_VOTES)
         })
 }

@@ -134,6 +134,7 @@ impl<P: Ports> Group<P> {
         self.check_system_clock();
         self.clear_failed_batch();
         self.compare_replicas();
+        self.convert_in_turn();
         self.invitations.answer_finished(&self.view);
         self.finish_reports();
     }
@@ -188,6 +189,7 @@ impl<P: Ports> Group<P> {
             FromDelivery::Diverged(index) => self.on_diverged(index),
             FromDelivery::BatchFailed(last) => self.note_failed_batch(last),
             FromDelivery::DatabaseDamaged(damage) => self.on_database_damaged(damage),
+            FromDelivery::ConversionEnded => self.end_conversion(),
             FromDelivery::SnapshotWanted => self.request_full_snapshot(LogIndex::ZERO, None),
             FromDelivery::StaleReads(jobs) => self.reconfirm_reads(jobs),
         }

@@ -221,6 +221,7 @@ impl<P: Ports> Group<P> {
             peer.connected = false;
         }
         self.cancel_comparison();
+        self.end_conversion();
 
         // Closing a connection drops its queued frames, one of which tells the peer that this node has diverged.
         let delay = match self.view.life {

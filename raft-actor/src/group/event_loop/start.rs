@@ -12,6 +12,7 @@ use raft_storage::{LogStore, OpenedStore};
 
 use crate::config::TICK;
 use crate::group::compare::Comparer;
+use crate::group::conversion::Conversion;
 use crate::group::damage::Healing;
 use crate::group::disk_loss::DiskLossCheck;
 use crate::group::event_loop::clock::TickClock;
@@ -295,6 +296,7 @@ impl<L: Link> RecoveredGroup<L> {
             admissions: Admissions::new(config, has_certificates, now.instant),
             notes: StoredNotes(self.notes),
             comparer: Comparer::new(&view, self.has_fingerprints, &shared.metrics),
+            conversion: Conversion::default(),
             invitations: Invitations::default(),
             search: MemberSearch::new(config),
             snapshots: SnapshotSchedule::new(

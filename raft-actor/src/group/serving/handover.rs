@@ -227,7 +227,8 @@ impl<P: Ports> Group<P> {
             }
         };
 
-        let index = if view.serving.is_outvoted {
+        let has_withdrawn = view.serving.may_be_wrong() || view.serving.is_converting;
+        let index = if has_withdrawn {
             LogIndex::ZERO
         } else if view.is_applier_blocked() {
             // In an idle cluster, no voter can get ahead of a leader that is blocked in a read.
@@ -259,7 +260,7 @@ impl<P: Ports> Group<P> {
         let since = *state.successor_ready_since.get_or_insert(now);
         state.stalls.last_seen = Some(now);
         let wait = state.stalls.transfer_delay(view.max_lag());
-        if progress.is_waiting_for_upgrade || view.serving.is_outvoted || now >= since + wait {
+        if progress.is_waiting_for_upgrade || has_withdrawn || now >= since + wait {
             state.successor_ready_since = None;
             self.hand_over(Reason::CannotServe(index));
         }

@@ -218,6 +218,10 @@ pub(crate) struct Serving {
     pub(crate) progress: ApplyProgress,
     /// Whether this node's state is [outvoted](crate::group::compare), or can apply nothing more.
     pub(crate) is_outvoted: bool,
+    /// Whether a majority has another state. Unlike an outvoted node, this node still takes and accepts snapshots.
+    pub(crate) is_in_minority: bool,
+    /// Whether it is this node's turn to [convert](crate::group::conversion) its database.
+    pub(crate) is_converting: bool,
     /// The last entry that was in the log when this process started and has not been truncated since.
     pub(crate) last_at_start: LogIndex,
     /// When this process received its first status report.
@@ -251,6 +255,10 @@ impl Serving {
             last_at_start,
             ..Self::default()
         }
+    }
+
+    pub(crate) fn may_be_wrong(&self) -> bool {
+        self.is_outvoted || self.is_in_minority
     }
 
     /// Records the applier's progress, and how often it has been active. Called on every tick.
@@ -421,11 +429,25 @@ impl<L> GroupView<L> {
             return Some(NotReady::NoLeader);
         };
 
+        if self.serving.may_be_wrong() || self.serving.progress.has_new_doubt {
+            Some(NotReady::Outvoted)
+        } else if self.serving.is_converting {
+            Some(NotReady::Converting)
+        } else {
+            self.why_not_recent(raft)
+        }
+    }
+
+    /// Whether this node keeps up with the log, even if it does not serve its state.
+    pub(crate) fn has_recent_state(&self) -> bool {
+        self.raft()
+            .is_some_and(|raft| self.why_not_recent(raft).is_none())
+    }
+
+    fn why_not_recent(&self, raft: &Raft) -> Option<NotReady> {
         let progress = &self.serving.progress;
         let required = self.required_index();
-        if self.serving.is_outvoted || progress.has_new_doubt {
-            Some(NotReady::Outvoted)
-        } else if progress.is_waiting_for_upgrade {
+        if progress.is_waiting_for_upgrade {
             Some(NotReady::ProgramTooOld)
         } else if self.is_applier_blocked() {
             Some(NotReady::Blocked)

@@ -38,8 +38,6 @@ pub(crate) enum Reason {
     SnapshotFailed,
     #[error("a follower needs damaged entries")]
     DamagedEntries,
-    #[error("this node's state differs from the majority's")]
-    InMinority,
     #[error("this node's clock differs from the majority's")]
     WrongClock,
     #[error("this node's disk is slow")]
@@ -126,7 +124,6 @@ impl<P: Ports> Group<P> {
             Reason::DamagedEntries => {
                 !view.peer_reports(id, |it| it.is_damaged && it.has_failed_snapshot)
             }
-            Reason::InMinority => !view.is_in_minority(id),
             Reason::WrongClock => is_fit(id),
             Reason::SlowDisk => {
                 priority(id) >= priority(view.id) && !view.has_slow_disk(id) && would_stay(id)

@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use raft_storage::StateFolders;
 
+use super::conversion::IsCancelled;
 use super::damage::Damage;
 use super::{
     DiskStateMachine, Fatal, NOT_OPEN, OnDisk, Record, copy_file, damaged_database, has_files,
@@ -27,8 +28,17 @@ pub enum MachineCall<'c> {
     Apply(EntryContext, &'c Bytes),
     /// Fires the timer.
     Deadline(EntryContext),
-    /// Switches from the first version to the second.
-    VersionChanged(EntryContext, u32, u32),
+    /// Switches the version of the state machine.
+    VersionChanged {
+        /// The entry of the switch.
+        at: EntryContext,
+        /// The previous version.
+        from: u32,
+        /// The new version.
+        to: u32,
+        /// Whether this is the switch with which a cluster begins.
+        is_new_cluster: bool,
+    },
 }
 
 /// A `SqlHook`, whose type depends on the handle `Raft` and so belongs to a higher layer.
@@ -81,6 +91,22 @@ pub trait DiskHook {
     /// See [`DiskStateMachine::export`].
     fn export(&self) -> Option<Result<SnapshotWriter, Fatal>> {
         None
+    }
+    /// See [`DiskStateMachine::lacks_checksums`].
+    fn lacks_checksums(&self) -> bool {
+        false
+    }
+    /// Fails if the disk has too little space for [`write_converted`](Self::write_converted).
+    fn check_conversion_space(&self) -> Result<(), Fatal> {
+        Ok(())
+    }
+    /// Writes a copy with checksums, without changing the current database.
+    fn write_converted(&self, _: IsCancelled) -> Result<(), Fatal> {
+        Ok(())
+    }
+    /// Replaces the database with that copy.
+    fn switch_to_converted(&mut self) -> Result<(), Fatal> {
+        Ok(())
     }
     /// Sets the version that the cluster uses.
     fn set_version(&mut self, _: u32) {}
@@ -161,6 +187,11 @@ impl<D: DiskStateMachine> DiskHook for OnDisk<D> {
         };
 
         self.open_in(&folder)?;
+
+        // A crash during a conversion leaves a second database behind.
+        if let Some(folders) = &self.folders {
+            folders.remove_old();
+        }
         Ok(true)
     }
 
@@ -225,6 +256,22 @@ impl<D: DiskStateMachine> DiskHook for OnDisk<D> {
         self.database.as_ref().map(D::export)
     }
 
+    fn lacks_checksums(&self) -> bool {
+        self.database.as_ref().is_some_and(D::lacks_checksums)
+    }
+
+    fn check_conversion_space(&self) -> Result<(), Fatal> {
+        self.check_space_for_copy().map(drop)
+    }
+
+    fn write_converted(&self, is_cancelled: IsCancelled) -> Result<(), Fatal> {
+        self.write_copy(is_cancelled)
+    }
+
+    fn switch_to_converted(&mut self) -> Result<(), Fatal> {
+        self.switch_to_copy()
+    }
+
     fn set_version(&mut self, version: u32) {
         if let Some(database) = &mut self.database {
             database.set_version(version);
@@ -269,9 +316,14 @@ impl<D: DiskStateMachine> DiskTransaction for TypedTransaction<'_, D> {
                 D::try_deadline(&mut self.0, at).map_err(ApplyError::of_database)??;
                 Ok(Bytes::new())
             }
-            MachineCall::VersionChanged(at, from, to) => {
+            MachineCall::VersionChanged {
+                at,
+                from,
+                to,
+                is_new_cluster,
+            } => {
                 if from != to {
-                    D::version_changed_at(&mut self.0, at, from, to)
+                    D::version_changed_at(&mut self.0, at, from, to, is_new_cluster)
                         .map_err(ApplyError::of_database)?;
                 }
                 Ok(Bytes::new())

@@ -38,6 +38,14 @@ impl Space {
         }
     }
 
+    /// Returns the space for a second copy of the database. The reserve does not count, because a conversion can wait.
+    pub(crate) fn for_conversion(folder: &FolderSpace) -> Self {
+        Self {
+            free_bytes: folder.free_bytes,
+            ..Self::new(folder.database_bytes, folder)
+        }
+    }
+
     pub(crate) fn missing_bytes(self) -> Option<u64> {
         (self.free_bytes < self.needed_bytes).then(|| self.needed_bytes - self.free_bytes)
     }

@@ -134,7 +134,7 @@ impl DiskTransaction for Transaction<'_> {
                 content.deadline_ms = None;
                 content.timer_count += 1;
             }
-            MachineCall::VersionChanged(at, ..) => content.switched_at = at.unix_time_ms(),
+            MachineCall::VersionChanged { at, .. } => content.switched_at = at.unix_time_ms(),
         }
         Ok(Bytes::new())
     }

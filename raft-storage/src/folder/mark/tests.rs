@@ -181,7 +181,7 @@ fn the_error_for_a_newer_format_names_both_versions() {
     let dir = tempfile::tempdir().unwrap();
     let mark = Mark::create(dir.path(), new_record(Some(NODE))).unwrap();
     let mut slot = encode(9, &mark.record());
-    slot[MAGIC.len()] = 4;
+    slot[MAGIC.len()] = 6;
     checksummed::write_checksum(MAGIC, &mut slot[MAGIC.len()..]);
     overwrite_record_copy(dir.path(), 1, &slot);
     let error = Mark::open(dir.path()).unwrap_err();
@@ -189,8 +189,8 @@ fn the_error_for_a_newer_format_names_both_versions() {
         matches!(
             error,
             OpenError::NewerFormat {
-                found: 4,
-                known: 3,
+                found: 6,
+                known: 5,
                 ..
             }
         ),

@@ -102,6 +102,10 @@ impl FolderStore {
             return Ok(());
         }
 
+        if batch.entries().any(run::needs_format_5) {
+            self.mark.raise_to_format_5()?;
+        }
+
         let file = match batch.snapshot() {
             Some((SnapshotMeta { last, .. }, _)) => Some(self.snapshots.reserve(*last)?),
             None => None,

@@ -69,6 +69,7 @@ pub(super) fn write_copy(
     let is_complete = report.missing.is_empty();
     let store = mark.map_or(StoreKind::Segments, |mark| mark.store);
     let mut new_mark = MarkRecord::new(owner.node, owner.incarnation, store);
+    new_mark.has_format_5 = mark.is_some_and(|mark| mark.has_format_5);
     if !is_complete {
         // A node does not start on a folder that has a conversion id.
         new_mark.conversion_id = Some(INCOMPLETE_REPAIR);

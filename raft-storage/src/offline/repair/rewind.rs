@@ -109,6 +109,7 @@ pub fn restore_before_with(
     state::put(&mut change, "hard_state", &hard_state);
 
     let mut mark = MarkRecord::new(owner.node, owner.incarnation, own_mark.store);
+    mark.has_format_5 = own_mark.has_format_5;
     mark.required = DurableState {
         starts: 0,
         records: records.revision,

@@ -32,9 +32,8 @@ impl MountedReplica {
         })
     }
 
-    /// Discards unsynced data of the stopped node. Mounting the disk again also empties the kernel's cache.
+    /// Discards unsynced data of the stopped node.
     pub(crate) fn lose_unsynced_data(&mut self, random: &mut Random) -> Result<String> {
-        self.mounted.take().context("mounted")?.unmount()?;
         let loss = match random.below(2) {
             0 => DataLoss::All,
             _ => random.pick(&[
@@ -43,6 +42,12 @@ impl MountedReplica {
                 DataLoss::RandomSectors,
             ]),
         };
+        self.restore_power(loss, random)
+    }
+
+    /// Turns the disk on again after `loss`. Mounting it again also empties the kernel's cache.
+    pub(crate) fn restore_power(&mut self, loss: DataLoss, random: &mut Random) -> Result<String> {
+        self.mounted.take().context("mounted")?.unmount()?;
         let lost = lock(&self.disk).apply_power_loss(loss, random);
         self.mounted = Some(MountedDisk::mount(
             Arc::clone(&self.disk),

@@ -7,8 +7,10 @@
 //! - [`service`]: a service with default settings on a small disk, and `raftctl sql` while the leader is killed.
 //! - [`transfer`]: a node without data receives a full snapshot, whose transfer is interrupted.
 //! - [`edited`]: a row that was edited on one node is found, and the untouched data survives.
+//! - [`conversion`]: SQLite's pages get checksums, with a fault at each step, and under load.
 //! - [`tables`]: compares the application's tables at the end of each scenario.
 
+mod conversion;
 mod edited;
 mod faults;
 mod full_disk;
@@ -51,6 +53,8 @@ pub(crate) enum Scenario {
     SmallDisk,
     /// Only SQLite: the leader is killed during `raftctl sql --write`.
     Sql,
+    /// Only SQLite: the conversion to checksums is interrupted at each step, and runs under load.
+    Conversion,
 }
 
 pub(crate) fn run_database_tests(
@@ -92,6 +96,7 @@ pub(crate) fn run_database_tests(
                 Scenario::Faults => faults::run(report, random, database, ignore_sync),
                 Scenario::Emptied | Scenario::Late => transfer::run(report, database, *part),
                 Scenario::Edited => edited::run(report, random),
+                Scenario::Conversion => conversion::run(report, random),
                 Scenario::ReadOnly => read_only::run(report),
                 Scenario::FullDisk => full_disk::run(report),
                 Scenario::SmallDisk => service::run_small_disk(report),

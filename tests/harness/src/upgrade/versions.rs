@@ -88,27 +88,21 @@ pub(super) fn switch(replicas: &Replicas) -> Result<()> {
 }
 
 /// Restarts the node in `slot` with the released build after the [`switch`], and then upgrades it again. The released
-/// node must apply the switch if it supports the new version, and otherwise stop applying there.
+/// build must refuse the folder, because it would write SQLite's pages without their checksums.
 pub(super) fn roll_back_after_switch(
     setup: &Setup<'_>,
     replicas: &Replicas,
     slot: &Slot,
 ) -> Result<()> {
-    let applied_before = slot.status()?.applied;
     slot.kill()?;
-    setup.start(replicas, slot, Build::Released)?;
+    slot.set_harness(Some(setup.builds.released("harness")));
+    replicas.start(slot, &[])?;
 
-    if current_library_version() == StartVersion::Newest.number() {
-        replicas.wait_status(slot, "to apply the switch", |status| {
-            status.applied >= applied_before
-        })?;
-        expect_in_use(slot, current_library_version())?;
-    } else {
-        replicas.wait_status(slot, "to stop at the switch", |status| {
-            status.commit >= applied_before && status.applied < applied_before
-        })?;
-    }
-
-    slot.kill()?;
+    let status = slot.wait_exit()?;
+    let log = slot.log_tail();
+    ensure!(
+        !status.success() && log.contains("use the newer program"),
+        "the released build has not refused the folder of {slot} ({status}):\n{log}"
+    );
     setup.start(replicas, slot, Build::Current)
 }

@@ -138,6 +138,16 @@ impl Raft {
             .await
     }
 
+    /// Runs an operator's query, which also sees a state that is in the minority.
+    #[doc(hidden)]
+    pub async fn read_for_operator<S: 'static, R: Send + 'static>(
+        &self,
+        mut read: Read<S, R>,
+    ) -> Result<ReadValue<R>, ReadError> {
+        read.is_for_operator = true;
+        self.send_read(read).await
+    }
+
     /// Like [`read`](Self::read), but `read` also receives the current log time in milliseconds; see
     /// [`Read::with_time`].
     ///

@@ -59,7 +59,8 @@ impl Raft {
     ///
     /// Each node reads its whole state at the [rate of snapshots](crate::Config::max_snapshot_bytes_per_second), and
     /// this call waits for that. Commands continue meanwhile. A difference causes a
-    /// [warning](crate::monitoring::HealthWarning::ReplicasDiffer), and changes no state.
+    /// [warning](crate::monitoring::HealthWarning::ReplicasDiffer), and changes no state. A node in the minority stops
+    /// serving.
     ///
     /// # Errors
     /// [`CompareError`]. You can always repeat the call.
@@ -83,7 +84,7 @@ impl Raft {
     ///
     /// A member with a database is also rebuilt if it waits at a command that was removed from the program, and has the
     /// same variants and versions as `node`. A rebuild drops the member's log, so its subscribers cannot receive the earlier
-    /// commands.
+    /// commands. Only a member whose fingerprint is equal keeps its log.
     ///
     /// # Errors
     /// [`CompareError`]. You can always repeat the call.

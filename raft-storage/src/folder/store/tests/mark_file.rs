@@ -239,3 +239,36 @@ fn a_database_and_a_mark_file_from_different_folders_are_refused() {
         assert!(matches!(error, OpenError::Mixed { .. }), "{error}");
     }
 }
+
+#[test]
+fn a_switch_to_library_version_4_raises_the_format_before_it_is_written() {
+    for _ in each_store_kind() {
+        for (library, expected) in [(3_u32, false), (4, true)] {
+            let dir = populated_folder();
+            let mut store = open_store(dir.path()).unwrap().store;
+            let data = [
+                &[crate::VERSION_SWITCH][..],
+                &[0; 8],
+                &library.to_be_bytes(),
+                &[0; 4],
+            ]
+            .concat();
+            let switch = raft_core::Entry::new(
+                Term(3),
+                LogIndex(51),
+                raft_core::EntryKind::Command,
+                data.into(),
+            );
+
+            let mut batch = Batch::new();
+            batch.push(None, None, [switch].into());
+            crash_point::request_crash_at(CrashPoint::BatchWritten);
+            store.write(&batch).unwrap_err();
+            drop(store);
+
+            drop(open_store(dir.path()).unwrap());
+            let record = Mark::read(dir.path()).unwrap().unwrap();
+            assert_eq!(record.has_format_5, expected);
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Decides when this node converts its SQLite database to pages with checksums.
+//!
+//! Checksums need library version 4, because an older program would write pages without them. All nodes reach that switch
+//! together, and a conversion rewrites the whole database, while the node applies nothing. So the nodes take turns, in the
+//! order of their ids. A small database is converted at once, and that of a cluster's only voter at its next start.
+//!
+//! Invariants:
+//! - A conversion begins only while all other voters serve, and this node does not lead.
+//! - The node keeps voting and storing entries meanwhile. So safety does not depend on anything here.
+
+use std::sync::Arc;
+
+use raft_core::NodeId;
+
+use crate::group::Group;
+use crate::group::event_loop::ports::{Ports, ToDelivery};
+use crate::ledger::CHECKSUMS_VERSION;
+use crate::monitoring::HealthWarning;
+
+/// The stage of this node's conversion.
+#[derive(Default)]
+pub(crate) enum Conversion {
+    #[default]
+    Idle,
+    /// The node has stopped serving, so it hands the leadership over if it has it.
+    HandingOver,
+    /// The applier converts the database. Dropping the `Arc` cancels the work.
+    Running { _requester: Arc<()> },
+}
+
+impl<P: Ports> Group<P> {
+    /// Advances the conversion. Called on every tick.
+    pub(crate) fn convert_in_turn(&mut self) {
+        let next = match self.conversion {
+            Conversion::Running { .. } => return,
+            _ if !self.is_turn_to_convert() => Conversion::Idle,
+            // A leader that has just lost its term would still get the clients' requests.
+            _ if self.view.leader().is_none_or(|id| id == self.view.id) => Conversion::HandingOver,
+            _ => {
+                let requester = Arc::new(());
+                self.ports
+                    .deliver(ToDelivery::Convert(Arc::downgrade(&requester)));
+                Conversion::Running {
+                    _requester: requester,
+                }
+            }
+        };
+        self.set_conversion(next);
+    }
+
+    /// Called when the applier has finished or given up, and when the node stops.
+    pub(crate) fn end_conversion(&mut self) {
+        self.set_conversion(Conversion::Idle);
+    }
+
+    fn set_conversion(&mut self, stage: Conversion) {
+        self.view.serving.is_converting = !matches!(stage, Conversion::Idle);
+        self.conversion = stage;
+    }
+
+    fn is_conversion_due(&self) -> bool {
+        self.memory.wants_conversion()
+            && self.view.serving.progress.versions.library >= CHECKSUMS_VERSION
+            && self.view.life.running().is_some()
+    }
+
+    fn is_turn_to_convert(&self) -> bool {
+        if !self.is_conversion_due() || self.other_voters().next().is_none() {
+            return false;
+        }
+
+        let lets_this_node_go_first = |id: NodeId| {
+            let serves = self.view.has_reported(id) && self.view.can_serve(id);
+            let wants_conversion = self.wants_conversion(id);
+            serves && wants_conversion.is_some_and(|wants| !wants || id > self.view.id)
+        };
+        self.view.has_recent_state()
+            && !self.view.serving.may_be_wrong()
+            && !self.is_database_damaged()
+            && !self.snapshots.uses_disk()
+            && !self.is_comparing()
+            && self.other_voters().all(lets_this_node_go_first)
+    }
+
+    pub(crate) fn conversion_warning(&self) -> Option<HealthWarning> {
+        let is_stuck = self.is_conversion_due() && self.other_voters().next().is_none();
+        is_stuck.then(|| {
+            HealthWarning::no_checksums(
+                "restart this node, which then adds them before it serves. As the only voter, it cannot do that now",
+            )
+        })
+    }
+}

@@ -1,0 +1,199 @@
+//! When the nodes of a cluster add checksums to their databases.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use futures_util::future::join_all;
+use raft_actor::comparison::Verdict;
+use raft_actor::monitoring::NotReady;
+use raft_actor::testing::TestCluster;
+use raft_actor::{Config, NodeId};
+use test_support::asynchronous::wait_until;
+
+use super::cluster::{select, start_with_users};
+use super::patient;
+use crate::{Connection, Db, checksum};
+
+/// Too large to be converted at once.
+const LARGE: &str = "CREATE TABLE large AS
+    WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 600) SELECT i, randomblob(10000) FROM n";
+
+fn at_version_3(config: Config) -> Config {
+    patient(config).at_library_version(3)
+}
+
+async fn has_checksums(db: &Db) -> bool {
+    let file = db.stale().file().await;
+    file.is_ok_and(|file| checksum::is_on(&file).unwrap())
+}
+
+async fn switch(nodes: &[Db]) {
+    for db in nodes {
+        db.raft().allow_upgrade().await.unwrap();
+    }
+    for db in nodes {
+        wait_until("the switch", async || {
+            db.raft().versions().await.unwrap().library == 4
+        })
+        .await;
+    }
+}
+
+async fn warning(db: &Db) -> Option<String> {
+    let warnings = db.raft().health().await.unwrap().warnings;
+    let warning = warnings.iter().find(|it| it.kind() == "NoChecksums")?;
+    Some(warning.to_string())
+}
+
+async fn start_large(cluster: &TestCluster) -> Vec<Db> {
+    let starts = cluster
+        .configs()
+        .into_iter()
+        .map(|it| Db::start(at_version_3(it)));
+    let nodes: Vec<_> = join_all(starts)
+        .await
+        .into_iter()
+        .map(Result::unwrap)
+        .collect();
+    nodes[0].execute(LARGE, []).await.unwrap();
+    for db in &nodes {
+        assert_eq!(select(db, "SELECT count(*) FROM large").await, "600");
+        assert!(!has_checksums(db).await);
+    }
+    nodes
+}
+
+async fn shut_down(nodes: &[Db]) {
+    for db in nodes {
+        db.raft().shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_new_cluster_has_checksums_from_its_first_write_on() {
+    let (_cluster, nodes) = start_with_users(3).await;
+    for db in &nodes {
+        assert!(checksum::is_on(&db.file().await.unwrap()).unwrap());
+    }
+}
+
+#[tokio::test]
+async fn large_databases_are_converted_one_at_a_time_and_never_by_the_leader() {
+    let cluster = TestCluster::new(3).unwrap();
+    let nodes = start_large(&cluster).await;
+    // The leader does not keep its priority while it converts.
+    nodes[0].raft().set_priority(NodeId(2), 9).await.unwrap();
+    switch(&nodes).await;
+
+    let mut seen = BTreeSet::new();
+    wait_until("the conversions", async || {
+        let is_copying = |id: &u64| cluster.data_dir(NodeId(*id)).join("state/trial").exists();
+        let copying: Vec<_> = (1..=3).rev().filter(is_copying).collect();
+        assert!(copying.len() <= 1, "{copying:?}");
+
+        if let Some(&id) = copying.first() {
+            let health = nodes[id as usize - 1].raft().health().await.unwrap();
+            if is_copying(&id) && health.leader.is_some() {
+                assert_eq!(health.why, Some(NotReady::Converting));
+                assert_ne!(health.leader, Some(NodeId(id)));
+                seen.insert(id);
+            }
+        }
+        (1..=3).all(|id| cluster.data_dir(NodeId(id)).join("state/2").exists())
+    })
+    .await;
+    assert!(!seen.is_empty());
+
+    nodes[0]
+        .execute("DELETE FROM large WHERE i > 500", [])
+        .await
+        .unwrap();
+    for db in &nodes {
+        assert_eq!(select(db, "SELECT count(*) FROM large").await, "500");
+        assert!(has_checksums(db).await);
+    }
+    wait_until("equal replicas", async || {
+        let found = nodes[0].raft().compare().await;
+        found.is_ok_and(|found| found.verdict == Verdict::Equal)
+    })
+    .await;
+    shut_down(&nodes).await;
+}
+
+#[tokio::test]
+async fn the_only_voter_converts_a_large_database_at_its_next_start() {
+    let cluster = TestCluster::new(1).unwrap();
+    let nodes = start_large(&cluster).await;
+    switch(&nodes).await;
+    wait_until("the warning", async || {
+        warning(&nodes[0])
+            .await
+            .is_some_and(|it| it.contains("restart this node"))
+    })
+    .await;
+    assert!(!has_checksums(&nodes[0]).await);
+    shut_down(&nodes).await;
+
+    // An earlier attempt was interrupted.
+    let state = cluster.data_dir(NodeId(1)).join("state");
+    fs::create_dir(state.join("trial")).unwrap();
+    fs::write(state.join("trial/db"), "incomplete").unwrap();
+
+    let db = Db::start(patient(cluster.config(NodeId(1)))).await.unwrap();
+    let folders: Vec<_> = state
+        .read_dir()
+        .unwrap()
+        .map(|it| it.unwrap().file_name())
+        .collect();
+    assert_eq!(folders, ["2"]);
+    assert_eq!(select(&db, "SELECT count(*) FROM large").await, "600");
+    assert!(has_checksums(&db).await && warning(&db).await.is_none());
+    shut_down(&[db]).await;
+}
+
+#[tokio::test]
+async fn a_node_whose_conversion_fails_serves_and_warns_and_the_others_take_their_turns() {
+    let cluster = TestCluster::new(3).unwrap();
+    let nodes = start_large(&cluster).await;
+    fs::write(
+        cluster.data_dir(NodeId(1)).join("state/trial"),
+        "not a folder",
+    )
+    .unwrap();
+    switch(&nodes).await;
+
+    for db in &nodes[1..] {
+        wait_until("the conversion", async || has_checksums(db).await).await;
+    }
+    assert!(warning(&nodes[0]).await.is_some() && !has_checksums(&nodes[0]).await);
+    assert_eq!(select(&nodes[0], "SELECT count(*) FROM large").await, "600");
+    shut_down(&nodes).await;
+}
+
+#[tokio::test]
+async fn a_backup_can_be_edited_and_imported() {
+    let (_cluster, nodes) = start_with_users(1).await;
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("backup");
+    nodes[0].backup(&file).await.unwrap();
+
+    let tool = Connection::open(&file).unwrap();
+    tool.execute_batch("INSERT INTO users (name) VALUES ('ann')")
+        .unwrap();
+    drop(tool);
+
+    let place = TestCluster::new(1).unwrap();
+    let config = Config::at(place.address(NodeId(1))).data_dir(place.data_dir(NodeId(1)));
+    let db = Db::start(patient(config).lead().first_state(file))
+        .await
+        .unwrap();
+    db.execute("INSERT INTO users (name) VALUES ('bob')", [])
+        .await
+        .unwrap();
+    assert_eq!(
+        select(&db, "SELECT name FROM users ORDER BY id").await,
+        "ann, bob"
+    );
+    assert!(has_checksums(&db).await);
+    shut_down(&[db]).await;
+}
