@@ -14,7 +14,7 @@ use rusqlite::{Connection, ErrorCode};
 use crate::{Error, ffi, schema, stack};
 
 /// Replaces SQLite's text for `SQLITE_IOERR_DATA`, which is "disk I/O error".
-pub(crate) const WRONG_CHECKSUM: &str = "a page of the database has a wrong checksum";
+pub(crate) const WRONG_CHECKSUM: &str = "a page of the database has a wrong checksum, because the disk has changed it, or a program has opened the file for writing";
 
 /// Returns the damage that an extended result code reports.
 pub(crate) fn of_code(code: i32) -> Option<Damage> {

@@ -451,7 +451,7 @@ async fn only_an_operator_reads_a_database_that_is_in_the_minority() {
     let victim = &cluster.nodes[0];
     let tool = Connection::open(&victim.file).unwrap();
     tool.execute_batch(
-        "PRAGMA busy_timeout = 60000; UPDATE users SET name = 'edited' WHERE id = 1",
+        "PRAGMA busy_timeout = 60000; PRAGMA wal_autocheckpoint = 0; UPDATE users SET name = 'edited' WHERE id = 1",
     )
     .unwrap();
     drop(tool);

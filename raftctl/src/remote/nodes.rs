@@ -87,6 +87,14 @@ impl<'a> Candidates<'a> {
             };
             match tokio::join!(node.download("/readyz"), report) {
                 (Err(error), _) if error.problem().is_none() && error.is_temporary() => Err(error),
+                // There is nothing to choose, but the operator must learn if this node is in the minority.
+                (Err(_), _) if nodes.len() == 1 => Ok(State {
+                    is_ready: false,
+                    report: node_report(&node)
+                        .await
+                        .ok()
+                        .filter(|it| it.in_minority == Some(true)),
+                }),
                 (ready, report) => Ok(State {
                     is_ready: ready.is_ok(),
                     report,

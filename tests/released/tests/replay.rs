@@ -19,6 +19,7 @@ use raft_actor::{
     SnapshotWriter, StateMachine, fingerprint_of, read_snapshot, write_snapshot,
 };
 use raft_sqlite::{Db, Options};
+use test_support::asynchronous::wait_until;
 
 use self::application::History;
 use self::outcome::outcome;
@@ -97,8 +98,26 @@ async fn check_replay<M: BytesStateMachine>(
     assert_eq!(compared.count(), 2, "{comparison:#?}");
     assert_eq!(comparison.verdict, Verdict::Equal, "{comparison:#?}");
 
+    if folder.join("node1/state").exists() {
+        check_conversion(&reopened, &joined).await;
+    }
+
     joined.shutdown().await.unwrap();
     reopened.shutdown().await.unwrap();
+}
+
+/// Switches to the current library version, after which both databases must get checksums, and must still be equal.
+async fn check_conversion(reopened: &Raft, joined: &Raft) {
+    reopened.allow_upgrade().await.unwrap();
+    for raft in [reopened, joined] {
+        let db = Db::<History>::new(raft.clone());
+        wait_until("the checksums", async || {
+            let file = db.file().await.unwrap();
+            file.with_file_name("db-checksums").exists()
+        })
+        .await;
+    }
+    assert_eq!(reopened.compare().await.unwrap().verdict, Verdict::Equal);
 }
 
 async fn check_outcomes(folder: &Path, raft: &Raft, node: &str) {

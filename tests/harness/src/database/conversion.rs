@@ -20,8 +20,7 @@ use crate::replicas::slot::Slot;
 use crate::report::Report;
 
 const ARGS: [&str; 4] = ["--database", "sqlite", "--store", "segments"];
-const CONTENT: &str =
-    "SELECT printf('%d %d', count(*), sum(unicode(hex(substr(value, -1))) * id)) FROM old";
+const CONTENT: &str = "SELECT printf('%d %d', count(*), sum(CAST(value AS INTEGER) * id)) FROM old";
 const MIB: u64 = 1 << 20;
 const DISK_BYTES: u64 = 512 * MIB;
 /// Two such rows fill a page exactly, so a copy with checksums is twice as large as its original.
@@ -32,7 +31,7 @@ fn add_rows(replicas: &Replicas, slot: &Slot, count: u64, bytes: u64) -> Result<
     let create = "CREATE TABLE IF NOT EXISTS old (id INTEGER PRIMARY KEY, value BLOB)";
     let insert = format!(
         "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < {count})
-         INSERT INTO old (value) SELECT randomblob({bytes}) FROM n"
+         INSERT INTO old (value) SELECT CAST(printf('%0{bytes}d', i) AS BLOB) FROM n"
     );
     replicas.retry_request(slot, &Request::Execute(create.to_owned()))?;
     replicas.retry_request(slot, &Request::Execute(insert))?;

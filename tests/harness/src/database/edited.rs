@@ -27,7 +27,9 @@ use crate::report::Report;
 const ARGS: &str = "--database sqlite --http --every-entries 50 --margin 1 --snapshot-pause-ms 1000 --election-timeout-ms 2000";
 const ACCOUNTS: &str = "CREATE TABLE accounts (name TEXT, balance INTEGER);
     INSERT INTO accounts VALUES ('ann', 100), ('bob', 50)";
-const EDIT: &str = "UPDATE accounts SET balance = 9000 WHERE name = 'ann'";
+/// The edit stays in the WAL, so the node gives it a checksum. After a checkpoint by `sqlite3`, it would be damage instead.
+const EDIT: &str =
+    "PRAGMA wal_autocheckpoint = 0; UPDATE accounts SET balance = 9000 WHERE name = 'ann'";
 const BALANCE: &str = "SELECT CAST(balance AS TEXT) FROM accounts WHERE name = 'ann'";
 /// The log lines of a rebuild after which the node is killed.
 const REBUILD_STEPS: [&str; 3] = ["no longer serves", "saved this node's state", RESTORED];

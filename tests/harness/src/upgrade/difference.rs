@@ -1,6 +1,6 @@
 //! A cluster is upgraded to a program whose fingerprint has other parts, as after the removal of a field. While the
-//! cluster is mixed, the nodes of both builds must report the difference. No node may go out of service, although the
-//! replicas are compared three times after each upgraded node.
+//! cluster is mixed, the nodes of both builds must report the difference. The first upgraded node stops serving until the
+//! second has joined it. No other node may, although the replicas are compared three times after each upgraded node.
 
 use anyhow::{Result, ensure};
 
@@ -33,21 +33,36 @@ pub(super) fn run(setup: &Setup<'_>, report: &Report) -> Result<()> {
         }
 
         let differs = u64::from(upgraded < slots.len());
-        for slot in &slots {
+        for (number, slot) in (1..).zip(&slots) {
             let what = format!("raft_replicas_differ of {slot} to be {differs}");
             replicas.wait_until(&what, || {
                 (*slot.link.metrics().ok()?.get("raft_replicas_differ")? == differs).then_some(())
             })?;
-            expect_in_service(&replicas, slot)?;
+
+            // The released build serves even in the minority.
+            let is_in_minority = upgraded == 1 && number == 1;
+            expect_service(&replicas, slot, !is_in_minority)?;
         }
     }
 
-    report.print_progress("both builds reported the difference, and all nodes stayed in service");
+    report.print_progress("both builds reported the difference, and only the first upgraded node stopped serving for a while");
     Ok(())
 }
 
-fn expect_in_service(replicas: &Replicas, slot: &Slot) -> Result<()> {
-    replicas.retry_request(slot, &Request::Counter { stale: false })?;
+fn expect_service(replicas: &Replicas, slot: &Slot, serves: bool) -> Result<()> {
+    let read = Request::Counter { stale: false };
+    if serves {
+        replicas.retry_request(slot, &read)?;
+    } else {
+        replicas.wait_until(&format!("{slot} to refuse reads"), || {
+            let refusal = slot.link.call(read.clone(), WAIT_TIMEOUT).err()?;
+            refusal
+                .to_string()
+                .contains("answers no reads")
+                .then_some(())
+        })?;
+    }
+
     ensure!(
         !slot.read_log().contains("this node no longer") && states_set_aside(slot).is_empty(),
         "{slot} was outvoted:\n{}",
