@@ -96,7 +96,8 @@ impl ChangedTables {
 pub(crate) struct Authorizer {
     /// Whether a statement was prepared that changes the schema, or something else that a connection caches.
     pub(crate) may_have_changed_schema: bool,
-    pub(crate) has_altered_table: bool,
+    /// The tables that an `ALTER TABLE` has named, in lower case.
+    pub(crate) altered_tables: BTreeSet<String>,
     pub(crate) changed_tables: ChangedTables,
     /// Whether the previous request was SQLite's own update of a root page, as in `DROP TABLE`.
     is_moving_root_page: bool,
@@ -141,7 +142,9 @@ impl Authorizer {
 
         let is_temporary = request.database_name == Some("temp");
         let is_moving_root_page = std::mem::take(&mut self.is_moving_root_page);
-        self.has_altered_table |= matches!(request.action, AlterTable { .. });
+        if let AlterTable { table_name, .. } = request.action {
+            self.altered_tables.insert(table_name.to_ascii_lowercase());
+        }
 
         let (names, changes_schema) = match request.action {
             Select | Recursive | Function { .. } | Reindex { .. } => {

@@ -15,7 +15,8 @@ use rusqlite::{Connection, OpenFlags};
 use tempfile::NamedTempFile;
 
 use crate::pool::Pool;
-use crate::{checksum, copy, damage, ffi, fingerprint, schema, stack};
+use crate::stack::OwnedConnection;
+use crate::{checksum, copy, damage, ffi, fingerprint, schema};
 
 const STEPS_PER_CANCELLATION_CHECK: i32 = 10_000;
 
@@ -37,7 +38,7 @@ pub(crate) fn shrink(writer: &mut Connection, pool: &Pool) -> Result<(), Fatal> 
 pub(crate) fn convert(pool: &Pool, to: &Path, is_cancelled: &IsCancelled) -> Result<(), Fatal> {
     let copy =
         ffi::sync_while_writing(|| write_copy(pool, to, checksum::CHECKSUM_BYTES, is_cancelled))?;
-    copy.close().map_err(|(_, error)| error)?;
+    copy.close()?;
 
     let file = File::options().read(true).write(true).open(to)?;
     checksum::write_all(&file, || {
@@ -55,8 +56,8 @@ fn write_copy(
     to: &Path,
     reserved_bytes: usize,
     is_cancelled: &IsCancelled,
-) -> Result<Connection, Fatal> {
-    let open = |file, flags| -> Result<Connection, Fatal> {
+) -> Result<OwnedConnection, Fatal> {
+    let open = |file, flags| -> Result<OwnedConnection, Fatal> {
         let mut db = ffi::open(file, flags)?;
         (pool.setup)(&db)?;
 
@@ -67,13 +68,13 @@ fn write_copy(
     let original = || open(&pool.file, OpenFlags::SQLITE_OPEN_READ_ONLY);
 
     // The copy would hide damage.
-    damage::check(&original()?)?;
+    damage::check(&*original()?)?;
 
     let original = original()?;
     let rows = schema_rows(&original)?;
     let path = to.to_str().ok_or("its path is not UTF-8")?;
     ffi::reserve_bytes(&original, reserved_bytes);
-    stack::run(|| original.execute("VACUUM INTO ?1", [path]))?;
+    original.execute("VACUUM INTO ?1", [path])?;
 
     let copy = open(to, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     restore_schema(&copy, &rows)?;

@@ -13,7 +13,10 @@ use rusqlite::{Connection, ErrorCode, OpenFlags};
 use tempfile::NamedTempFile;
 
 use crate::pool::Pool;
-use crate::{Error, Migration, checksum, damage, ffi, guard, migration, risks, rules, schema};
+use crate::stack::OwnedConnection;
+use crate::{
+    Error, Migration, checksum, damage, ffi, guard, migration, risks, rules, schema, stack,
+};
 
 pub(crate) type Setup = fn(&Connection) -> rusqlite::Result<()>;
 
@@ -23,16 +26,16 @@ const FILE_HEADER: &[u8; 16] = b"SQLite format 3\0";
 const PAGES_PER_STEP: i32 = 1024;
 
 /// Opens a database for reading. The connection keeps seeing the current state.
-pub(crate) fn open_pinned(file: &Path) -> rusqlite::Result<Connection> {
+pub(crate) fn open_pinned(file: &Path) -> rusqlite::Result<OwnedConnection> {
     let db = ffi::open(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-    db.execute_batch("BEGIN; SELECT 1 FROM sqlite_schema LIMIT 0")?;
+    stack::run(|| db.execute_batch("BEGIN; SELECT 1 FROM sqlite_schema LIMIT 0"))?;
     Ok(db)
 }
 
 /// A temporary file with all pages of a database.
 struct Copy {
     /// The connection is declared first, so that it is closed before the file is deleted.
-    db: Connection,
+    db: OwnedConnection,
     file: NamedTempFile,
     has_checksums: bool,
     /// Whether a page had a wrong checksum, which it keeps in the copy.
@@ -78,7 +81,7 @@ impl Copy {
     }
 
     /// Copies the database of a node.
-    fn of_node(pinned: Connection, pool: &Pool, folder: &Path) -> Result<Self, Fatal> {
+    fn of_node(pinned: OwnedConnection, pool: &Pool, folder: &Path) -> Result<Self, Fatal> {
         Self::new(&pinned, folder, pool.has_checksums)
     }
 
@@ -103,7 +106,7 @@ impl Copy {
     }
 
     fn close(self) -> Result<NamedTempFile, Fatal> {
-        self.db.close().map_err(|(_, error)| error)?;
+        self.db.close()?;
 
         if !self.has_checksums {
             checksum::mark_as_absent(self.file.as_file())?;
@@ -134,7 +137,7 @@ pub(crate) fn copy_pages(
 /// Writes a copy. If the copy is damaged, this writes it completely and then reports the damage, so that the node can
 /// still use the snapshot if no node is intact.
 pub(crate) fn write_snapshot(
-    pinned: Connection,
+    pinned: OwnedConnection,
     pool: &Pool,
     to: &mut dyn Write,
 ) -> io::Result<()> {
@@ -273,7 +276,7 @@ pub fn write_first_state(
 ) -> Result<(), Error> {
     let database = database.as_ref();
     write_new_file(file.as_ref(), |folder| {
-        prepare_first_state(database, None, folder, Some(applied))
+        stack::run(|| prepare_first_state(database, None, folder, Some(applied)))
             .map_err(|error| format!("cannot copy {}: {error}", database.display()).into())
     })
 }

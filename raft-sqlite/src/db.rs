@@ -380,12 +380,17 @@ impl<A: Application> Db<A> {
 
     /// Returns the connections to a database that is recent enough. Any later state of it is recent enough too.
     async fn pool(&self) -> Result<Arc<Pool>, Error> {
-        match self
-            .raft
-            .read_handle(self.consistency)
-            .await
-            .map_err(Error::Read)?
-        {
+        // In the minority, a direct read times out. Only a stale one then falls back by itself.
+        let handle = if self.is_for_operator && self.consistency == Consistency::Linearizable {
+            None
+        } else {
+            self.raft
+                .read_handle(self.consistency)
+                .await
+                .map_err(Error::Read)?
+        };
+
+        match handle {
             Some(pool) => Ok(pool),
             None => self.with_machine(|it| Arc::clone(&it.pool)).await,
         }

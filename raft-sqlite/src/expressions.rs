@@ -58,23 +58,34 @@ impl Expressions {
         Ok(Self(tables))
     }
 
-    /// Checks the tables after a command that has altered one. `self` is from before that command.
+    /// Checks the tables if the running command has altered one. `self` is from before that command.
     pub(crate) fn check(&self, db: &Connection) -> Result<(), Error> {
+        let altered = guard::altered_tables();
+        if altered.is_empty() {
+            return Ok(());
+        }
+
         let tables = if rules::are_at_least(rules::VERSION_4) {
-            self.affected_tables(Self::read(db)?)
+            self.affected_tables(Self::read(db)?, &altered)
         } else {
             names(db, TABLES_WITH_EXPRESSIONS)?
         };
         tables.iter().try_for_each(|table| scan(db, table))
     }
 
-    fn affected_tables(&self, now: Self) -> Vec<String> {
+    fn affected_tables(&self, now: Self, altered: &BTreeSet<String>) -> Vec<String> {
         let new_table = Table::default();
+        let is_affected = |rowid: &i64, table: &Table| {
+            let before = self.0.get(rowid).unwrap_or(&new_table);
+            // Several changes can lead back to the same text, and a renamed table has another name now.
+            let is_altered =
+                table.sql != before.sql || altered.contains(&table.name.to_ascii_lowercase());
+            is_altered && table.may_have_changed(before)
+        };
+
         now.0
             .into_iter()
-            .filter(|(rowid, table)| {
-                table.may_have_changed(self.0.get(rowid).unwrap_or(&new_table))
-            })
+            .filter(|(rowid, table)| is_affected(rowid, table))
             .map(|(_, table)| table.name)
             .collect()
     }
@@ -112,32 +123,40 @@ impl Table {
 
     /// Whether an expression can have another meaning than in `before`.
     fn may_have_changed(&self, before: &Self) -> bool {
-        if self.sql == before.sql {
-            return false;
-        }
-
         // The command may have created an index between two changes of the columns.
         let has_new_index = self
             .indexes
             .keys()
             .any(|name| !before.indexes.contains_key(name));
-        has_new_index
-            || self
-                .columns
-                .symmetric_difference(&before.columns)
-                .any(|column| self.may_use(column))
+        has_new_index || self.uses() != before.uses()
     }
 
-    /// Whether an expression may contain the name `column`.
-    fn may_use(&self, column: &str) -> bool {
+    /// Counts how often the expressions may contain the name of each column. Unlike a list of the added names, this also
+    /// shows a name that one command has added and then renamed.
+    fn uses(&self) -> BTreeMap<&str, usize> {
+        self.columns
+            .iter()
+            .map(|column| (column.as_str(), self.count_uses(column)))
+            .filter(|(_, count)| *count > 0)
+            .collect()
+    }
+
+    fn count_uses(&self, column: &str) -> usize {
         // In SQL, such a name is spelled differently.
         if column.contains(['"', '\'', '`']) {
-            return true;
+            return 1;
         }
 
-        let declarations = usize::from(self.columns.contains(column));
-        let is_in_table = self.has_generated_column && count_word(&self.sql, column) > declarations;
-        is_in_table || self.indexes.values().any(|sql| count_word(sql, column) > 0)
+        let mut count = self
+            .indexes
+            .values()
+            .map(|sql| count_word(sql, column))
+            .sum();
+        if self.has_generated_column {
+            // The first occurrence declares the column.
+            count += count_word(&self.sql, column).saturating_sub(1);
+        }
+        count
     }
 }
 

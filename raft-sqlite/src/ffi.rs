@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 use rusqlite::{Connection, OpenFlags};
 
+use crate::stack::OwnedConnection;
 use crate::{checksum, damage, guard, read_space, wal};
 
 const VFS_NAME: &CStr = c"raft-actor-sqlite";
@@ -81,7 +82,7 @@ pub(crate) fn copy_damaged_pages<T>(call: impl FnOnce() -> T) -> (T, bool) {
 }
 
 /// Opens a database with the crate's VFS.
-pub(crate) fn open(path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection> {
+pub(crate) fn open(path: &Path, flags: OpenFlags) -> rusqlite::Result<OwnedConnection> {
     let has_checksums = checksum::is_on(path).map_err(|error| {
         let code = ffi::Error::new(ffi::SQLITE_CANTOPEN);
         rusqlite::Error::SqliteFailure(code, Some(error.to_string()))
@@ -94,7 +95,7 @@ pub(crate) fn open_as(
     path: &Path,
     flags: OpenFlags,
     has_checksums: bool,
-) -> rusqlite::Result<Connection> {
+) -> rusqlite::Result<OwnedConnection> {
     static INSTALLED: OnceLock<c_int> = OnceLock::new();
     match *INSTALLED.get_or_init(install) {
         ffi::SQLITE_OK => {}
@@ -112,7 +113,7 @@ pub(crate) fn open_as(
         VFS_NAME,
     );
     OPENS_WITH_CHECKSUMS.set(false);
-    db
+    db.map(OwnedConnection::new)
 }
 
 fn install() -> c_int {

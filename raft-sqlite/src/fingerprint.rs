@@ -16,6 +16,7 @@ use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
 use crate::pool::Pool;
+use crate::stack::OwnedConnection;
 use crate::{copy, damage, schema::quote, stack};
 
 /// The part for the schema. No table can have this name.
@@ -67,7 +68,7 @@ pub(crate) fn of(db: &Connection) -> Result<Fingerprint, Fatal> {
 }
 
 /// Checks the database for damage, with the same pauses and limits as the scan.
-fn check(mut db: Connection, wal: &WalLimit, mut pacer: Pacer) -> Result<(), Fatal> {
+fn check(mut db: OwnedConnection, wal: &WalLimit, mut pacer: Pacer) -> Result<(), Fatal> {
     (wal.pool.setup)(&db)?;
 
     let wal = wal.clone();

@@ -10,6 +10,7 @@
 //!   differ between nodes, because SQLite may have rolled back the earlier commands of the batch.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
@@ -222,8 +223,8 @@ pub(crate) fn may_have_changed_schema() -> bool {
     with_running(|running| running.authorizer.may_have_changed_schema).unwrap_or(false)
 }
 
-pub(crate) fn has_altered_table() -> bool {
-    with_running(|running| running.authorizer.has_altered_table).unwrap_or(false)
+pub(crate) fn altered_tables() -> BTreeSet<String> {
+    with_running(|running| running.authorizer.altered_tables.clone()).unwrap_or_default()
 }
 
 /// Returns the tables that the statements change which the running migration has prepared since the last call.
@@ -283,8 +284,8 @@ pub(crate) fn on_log(code: i32, message: &str) {
         if matches!(code, codes::SQLITE_CORRUPT | codes::SQLITE_CORRUPT_INDEX) {
             let has_broken_schema =
                 running.authorizer.may_have_changed_schema && message.contains(INVALID_SCHEMA);
-            let has_broken_index =
-                running.authorizer.has_altered_table && code == codes::SQLITE_CORRUPT_INDEX;
+            let has_broken_index = !running.authorizer.altered_tables.is_empty()
+                && code == codes::SQLITE_CORRUPT_INDEX;
             if has_broken_schema || has_broken_index {
                 running.has_invalid_schema = true;
                 running.lost_transaction = true;

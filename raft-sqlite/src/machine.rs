@@ -31,7 +31,7 @@ use crate::wal::WalCopier;
 use crate::writer::{Outcome, Writer};
 use crate::{
     Application, Connection, Context, Error, Reader, SqlOnly, checksum, compact, console, copy,
-    ffi, fingerprint, math, migration, rules, schema, schema_check, statement,
+    ffi, fingerprint, math, migration, rules, schema, schema_check, stack, statement,
 };
 
 const DATABASE: &str = "db";
@@ -141,6 +141,10 @@ impl<A> Sqlite<A> {
 
 impl<A: Application> Sqlite<A> {
     pub(crate) fn open_with(folder: &Path, options: &Options) -> Result<Self, Fatal> {
+        stack::run(|| Self::open_in(folder, options))
+    }
+
+    fn open_in(folder: &Path, options: &Options) -> Result<Self, Fatal> {
         let folder = std::path::absolute(folder)?;
         let file = folder.join(DATABASE);
         let copies = folder.join(COPIES);
@@ -275,15 +279,16 @@ impl<A: Application> Job<A> {
             }
         };
 
-        writer
-            .run(
+        stack::run(|| {
+            writer.run(
                 self.at,
                 self.unix_time_ms,
                 self.stamp.as_ref(),
                 access,
                 apply,
             )
-            .map_err(classify)
+        })
+        .map_err(classify)
     }
 }
 
@@ -447,11 +452,13 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
     fn snapshot(&self) -> Result<SnapshotWriter, Fatal> {
         let pinned = copy::open_pinned(&self.file()).map_err(of_own_statement)?;
         let pool = Arc::clone(&self.pool);
-        Ok(Box::new(move |to| copy::write_snapshot(pinned, &pool, to)))
+        Ok(Box::new(move |to| {
+            stack::run(|| copy::write_snapshot(pinned, &pool, to))
+        }))
     }
 
     fn export(&self) -> Result<SnapshotWriter, Fatal> {
-        let copy = copy::prepare_export(&self.pool)?;
+        let copy = stack::run(|| copy::prepare_export(&self.pool))?;
         Ok(Box::new(move |to| {
             io::copy(&mut copy.reopen()?, to).map(drop)
         }))
@@ -497,7 +504,7 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
     fn convert(&self, empty: &Path, is_cancelled: &IsCancelled) -> Result<(), Fatal> {
         ffi::set_temporary_folder(&self.pool.temporary_folder);
         let to = std::path::absolute(empty.join(DATABASE))?;
-        compact::convert(&self.pool, &to, is_cancelled).map_err(classify)
+        stack::run(|| compact::convert(&self.pool, &to, is_cancelled)).map_err(classify)
     }
 
     fn take_damage(&self) -> Option<Damage> {
@@ -509,12 +516,9 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
     }
 
     fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {
-        let copy = copy::prepare_first_state(
-            file,
-            Some(self.pool.setup),
-            &self.folder.join(COPIES),
-            None,
-        )?;
+        let copy = stack::run(|| {
+            copy::prepare_first_state(file, Some(self.pool.setup), &self.folder.join(COPIES), None)
+        })?;
         schema_check::warn(schema_check::check(copy.path(), self.pool.setup, true));
         Ok(Box::new(move |to| {
             io::copy(&mut copy.reopen()?, to).map(drop)
@@ -522,7 +526,7 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
     }
 
     fn restore(empty: &Path, _version: u32, from: &mut dyn Read) -> Result<(), Fatal> {
-        copy::restore(&empty.join(DATABASE), from)
+        stack::run(|| copy::restore(&empty.join(DATABASE), from))
     }
 
     fn next_deadline(batch: &mut Batch<'_, A>) -> Result<Option<u64>, Fatal> {

@@ -1,7 +1,7 @@
 //! SQLite's math functions, which the bundled SQLite lacks.
 //!
 //! Invariant: a command can use only the functions whose results IEEE 754 defines exactly, and only from library version
-//! library version 3 on. The results of the others depend on the system's math library.
+//! 3 on. The results of the others depend on the system's math library.
 
 use std::collections::HashSet;
 

@@ -233,9 +233,21 @@ fn misplaced_number(sql: &str) -> Option<(&str, usize)> {
         return None;
     }
 
-    tokens::numbered_parameters(sql).find(|(name, number)| {
-        !name.starts_with('?') && name[1..].parse().is_ok_and(|n: usize| n != *number)
-    })
+    let named: Vec<_> = tokens::numbered_parameters(sql)
+        .filter_map(|(name, number)| Some((name, number, number_in(name)?)))
+        .collect();
+    let counts_from_zero = named.iter().any(|(_, _, written)| *written == 0);
+
+    named
+        .into_iter()
+        .find(|(_, number, written)| *written != number - usize::from(counts_from_zero))
+        .map(|(name, number, _)| (name, number))
+}
+
+/// Returns the number in a name such as `$2` or `$2::int`.
+fn number_in(name: &str) -> Option<usize> {
+    let rest = name.strip_prefix(['$', ':', '@'])?;
+    rest.split("::").next()?.parse().ok()
 }
 
 #[cfg(test)]
@@ -249,6 +261,10 @@ mod tests {
             ("SELECT :1, :3", Some((":3", 2))),
             ("SELECT @name, @1", Some(("@1", 2))),
             ("SELECT ?2, $3, ?1, $4", None),
+            ("SELECT $1::int, $2::int", None),
+            ("SELECT $2::int, $1::int", Some(("$2::int", 1))),
+            ("SELECT :0, :1", None),
+            ("SELECT :1, :0", Some((":1", 1))),
             ("SELECT $1, $2, $1, '$4', ?4, $name", None),
         ] {
             assert_eq!(misplaced_number(sql), expected, "{sql}");

@@ -10,6 +10,7 @@ use raft_actor::Damage;
 use rusqlite::{Connection, OpenFlags};
 
 use crate::authorizer::authorize_read;
+use crate::stack::OwnedConnection;
 use crate::{Error, damage, ffi, math, read_space, stack};
 
 /// The number of reads that can run at the same time. Further reads wait.
@@ -34,7 +35,7 @@ pub(crate) struct Pool {
 
 struct State {
     /// The free connections, each with the version of the schema that it has last seen.
-    idle: Vec<(Connection, i64)>,
+    idle: Vec<(OwnedConnection, i64)>,
     running: usize,
     /// How many of the running reads are [pinned](Pool::pin). They do not count towards [`MAX_READS`].
     pinned: usize,
@@ -180,7 +181,7 @@ impl Pool {
         Ok(lease)
     }
 
-    fn open(&self) -> rusqlite::Result<Connection> {
+    fn open(&self) -> rusqlite::Result<OwnedConnection> {
         let mut db = ffi::open_as(
             &self.file,
             OpenFlags::SQLITE_OPEN_READ_ONLY,
@@ -188,7 +189,7 @@ impl Pool {
         )?;
         db.set_prepared_statement_cache_capacity(128);
 
-        (self.setup)(&db)?;
+        stack::run(|| (self.setup)(&db))?;
         math::install(&db, math::ONLY_IN_READS)?;
         db.execute_batch("PRAGMA query_only = ON")?;
         db.authorizer(Some(authorize_read))?;
@@ -226,7 +227,7 @@ impl Pool {
 /// A connection that one read has borrowed from the pool. The connection is in a read transaction.
 pub(crate) struct Lease {
     pool: Arc<Pool>,
-    db: Option<(Connection, i64)>,
+    db: Option<(OwnedConnection, i64)>,
     /// The version of the schema in this transaction.
     schema_version: i64,
     is_pinned: bool,

@@ -4,7 +4,7 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OptionalExtension as _};
 
 use crate::expressions::Expressions;
-use crate::{Error, guard};
+use crate::{Error, guard, stack};
 
 /// Finds a table in which `CREATE TABLE … AS` has invented a random name for the sixth column of the same name.
 const RANDOM_COLUMN: &str = r#"SELECT name FROM main.sqlite_schema
@@ -42,7 +42,9 @@ pub(crate) fn has_user_tables(db: &Connection) -> rusqlite::Result<bool> {
 /// Makes the connection read the schema again, so that it is in the same state as a new connection.
 pub(crate) fn reload(db: &Connection) -> rusqlite::Result<()> {
     db.flush_prepared_statement_cache();
-    db.execute_batch("PRAGMA writable_schema = RESET; SELECT 1 FROM main.sqlite_schema LIMIT 0")
+    stack::run(|| {
+        db.execute_batch("PRAGMA writable_schema = RESET; SELECT 1 FROM main.sqlite_schema LIMIT 0")
+    })
 }
 
 /// Calls `call` while foreign keys are neither checked nor followed. Unlike the PRAGMA, this works in a transaction.
@@ -96,10 +98,7 @@ pub(crate) fn finish_change(
     }
 
     check_no_automerge(db)?;
-    if guard::has_altered_table() {
-        expressions.check(db)?;
-    }
-    Ok(())
+    expressions.check(db)
 }
 
 /// Refuses the setting `automerge` of FTS3 and FTS4. The merge runs during the commit, so its result depends on how a

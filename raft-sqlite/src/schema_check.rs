@@ -9,7 +9,7 @@ use crate::functions::FORBIDDEN;
 use crate::migration::orphans::Orphans;
 use crate::schema::{self, names, quote};
 use crate::tokens::{is_one_of, tokens};
-use crate::{ffi, math};
+use crate::{ffi, math, stack};
 
 const DATE_FUNCTIONS: [&str; 6] = [
     "date",
@@ -36,9 +36,8 @@ pub(crate) fn check(
     is_adopted: bool,
 ) -> rusqlite::Result<Vec<String>> {
     let db = ffi::open(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-    setup(&db)?;
-
-    crate::stack::run(|| {
+    stack::run(|| {
+        setup(&db)?;
         let mut findings = refused_writes(&db)?;
         if is_adopted {
             findings.extend(effects_of_foreign_keys(&db)?);

@@ -5,8 +5,10 @@
 //! aborts the process, and a command would do that on every node, and again at each restart.
 
 use std::cell::RefCell;
+use std::ops::{Deref, DerefMut};
 
 use corosensei::stack::DefaultStack;
+use rusqlite::Connection;
 
 /// The longest pattern needs 3 MiB, and a debug build needs 700 bytes for each level of an expression. Only the part that
 /// is used occupies memory.
@@ -21,8 +23,14 @@ thread_local! {
     static STACK: RefCell<Option<DefaultStack>> = const { RefCell::new(None) };
 }
 
-/// Runs code that compiles or runs a user's SQL, which includes the views, triggers and indexes of a schema.
+/// Runs code that compiles or runs a user's SQL. That includes reading a schema, which a connection does at its first
+/// statement, and after each change of that schema.
 pub(crate) fn run<T>(call: impl FnOnce() -> T) -> T {
+    // A connection can be closed while its thread ends, after the stack is gone.
+    if STACK.try_with(|_| ()).is_err() {
+        return call();
+    }
+
     STACK.with(|stack| {
         let Ok(mut stack) = stack.try_borrow_mut() else {
             return call();
@@ -37,4 +45,40 @@ pub(crate) fn run<T>(call: impl FnOnce() -> T) -> T {
             None => call(),
         }
     })
+}
+
+/// A connection that is closed on the large stack, because freeing its schema is recursive too.
+pub(crate) struct OwnedConnection(Option<Connection>);
+
+const IS_OPEN: &str = "only closing takes the connection";
+
+impl OwnedConnection {
+    pub(crate) fn new(db: Connection) -> Self {
+        Self(Some(db))
+    }
+
+    pub(crate) fn close(mut self) -> rusqlite::Result<()> {
+        let db = self.0.take().expect(IS_OPEN);
+        run(|| db.close().map_err(|(_, error)| error))
+    }
+}
+
+impl Deref for OwnedConnection {
+    type Target = Connection;
+
+    fn deref(&self) -> &Connection {
+        self.0.as_ref().expect(IS_OPEN)
+    }
+}
+
+impl DerefMut for OwnedConnection {
+    fn deref_mut(&mut self) -> &mut Connection {
+        self.0.as_mut().expect(IS_OPEN)
+    }
+}
+
+impl Drop for OwnedConnection {
+    fn drop(&mut self) {
+        run(|| drop(self.0.take()));
+    }
 }

@@ -41,7 +41,14 @@ fn all_tokens(sql: &str) -> impl Iterator<Item = (usize, &str)> {
             '\'' | '"' | '`' => through(1, &rest[..1]),
             '[' => through(1, "]"),
             '?' => run(1, |c| c.is_ascii_digit()),
-            ':' | '@' => run(1, is_word_char),
+            ':' | '@' | '$' => {
+                // For SQLite, `$1::int` is one name.
+                let mut len = run(1, is_word_char);
+                while rest[len..].starts_with("::") {
+                    len = run(len + 2, is_word_char);
+                }
+                len
+            }
             _ if rest.starts_with(BYTE_ORDER_MARK) => BYTE_ORDER_MARK.len(),
             // For SQLite, a no-break space is a letter. But rusqlite removes it from both ends of a statement.
             _ if first.is_whitespace() => first.len_utf8(),
@@ -145,6 +152,7 @@ mod tests {
             "?1, ?3",
             "?3, ?, :a, ?1",
             ":a, ?1, ?01",
+            "$1::int, $1::text, $1::int",
             ":a, :a\u{a0}",
         ] {
             let sql = format!("SELECT {list}");

@@ -23,8 +23,9 @@ use raft_actor::Fatal;
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
 use rusqlite::{Connection, ErrorCode, OpenFlags, Transaction, TransactionBehavior};
 
-use crate::ffi;
 use crate::pool::Pool;
+use crate::stack::OwnedConnection;
+use crate::{ffi, stack};
 
 #[cfg(test)]
 mod tests;
@@ -209,7 +210,7 @@ impl WalCopier {
 }
 
 struct Worker {
-    db: Connection,
+    db: OwnedConnection,
     wal_file: File,
     pool: Arc<Pool>,
     shared: Arc<Shared>,
@@ -250,7 +251,7 @@ impl Worker {
         let wal_file = self.wal_file.try_clone()?;
         let thread = std::thread::Builder::new()
             .name("raft-sqlite-wal".to_owned())
-            .spawn(move || ffi::sync_while_writing(|| self.run()))?;
+            .spawn(move || stack::run(|| ffi::sync_while_writing(|| self.run())))?;
         Ok(WalCopier {
             shared,
             thread: Some(thread),

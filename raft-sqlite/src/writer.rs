@@ -22,7 +22,8 @@ use crate::expressions::Expressions;
 use crate::functions::Random;
 use crate::guard::Inputs;
 use crate::risks::Risks;
-use crate::{Context, Error, ffi, functions, guard, math, migration, schema};
+use crate::stack::OwnedConnection;
+use crate::{Context, Error, ffi, functions, guard, math, migration, schema, stack};
 
 /// The size limit for a value or a row in a command.
 pub(crate) const MAX_VALUE_BYTES: i32 = 16 << 20;
@@ -69,7 +70,7 @@ enum SchemaState {
 }
 
 pub(crate) struct Writer {
-    pub(crate) db: Connection,
+    pub(crate) db: OwnedConnection,
     pub(crate) risks: Risks,
     /// Whether the schema or the statistics may have changed since the last commit.
     may_have_new_schema: bool,
@@ -220,7 +221,7 @@ impl Writer {
     /// Ends the transaction, if there is one, and forgets what it has changed.
     pub(crate) fn roll_back(&mut self) -> Result<(), Fatal> {
         if !self.db.is_autocommit() {
-            self.db.execute_batch("ROLLBACK")?;
+            stack::run(|| self.db.execute_batch("ROLLBACK"))?;
         }
         schema::reload(&self.db)?;
         self.clock = Clock::load(&self.db)?;

@@ -14,7 +14,7 @@ use raft_actor::{Config, NodeId, SnapshotPolicy};
 use raft_http::{Access, Api, HttpConfig, Server};
 use raft_sqlite::rusqlite::{self, OpenFlags};
 use raft_sqlite::{Connection, Db, Migration};
-use test_support::asynchronous::wait_until;
+use test_support::asynchronous::{in_time, wait_until};
 
 use crate::common::patient;
 
@@ -469,6 +469,9 @@ async fn only_an_operator_reads_a_database_that_is_in_the_minority() {
                 .is_err()
         );
     }
+
+    let migrations = [Migration::new("users", SCHEMA)];
+    assert_eq!(in_time(victim.db.migrate(&migrations)).await.unwrap(), 0);
 
     let (code, output) = cluster.raftctl(&["sql", NAME]).await;
     assert!(code == 0 && output.contains("user 0001"), "{output}");

@@ -9,6 +9,7 @@
 //! - The node keeps voting and storing entries meanwhile. So safety does not depend on anything here.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
 
@@ -17,9 +18,18 @@ use crate::group::event_loop::ports::{Ports, ToDelivery};
 use crate::ledger::CHECKSUMS_VERSION;
 use crate::monitoring::HealthWarning;
 
-/// The stage of this node's conversion.
+/// A node warns when it has waited this long for its turn.
+const LONG_WAIT: Duration = Duration::from_secs(10 * 60);
+
+/// This node's conversion. See the [module documentation](self).
 #[derive(Default)]
-pub(crate) enum Conversion {
+pub(crate) struct Conversion {
+    stage: Stage,
+    due_since: Option<Instant>,
+}
+
+#[derive(Default)]
+enum Stage {
     #[default]
     Idle,
     /// The node has stopped serving, so it hands the leadership over if it has it.
@@ -31,16 +41,24 @@ pub(crate) enum Conversion {
 impl<P: Ports> Group<P> {
     /// Advances the conversion. Called on every tick.
     pub(crate) fn convert_in_turn(&mut self) {
-        let next = match self.conversion {
-            Conversion::Running { .. } => return,
-            _ if !self.is_turn_to_convert() => Conversion::Idle,
+        if self.is_conversion_due() {
+            self.conversion
+                .due_since
+                .get_or_insert(self.view.now.instant);
+        } else {
+            self.conversion.due_since = None;
+        }
+
+        let next = match self.conversion.stage {
+            Stage::Running { .. } => return,
+            _ if !self.is_turn_to_convert() => Stage::Idle,
             // A leader that has just lost its term would still get the clients' requests.
-            _ if self.view.leader().is_none_or(|id| id == self.view.id) => Conversion::HandingOver,
+            _ if self.view.leader().is_none_or(|id| id == self.view.id) => Stage::HandingOver,
             _ => {
                 let requester = Arc::new(());
                 self.ports
                     .deliver(ToDelivery::Convert(Arc::downgrade(&requester)));
-                Conversion::Running {
+                Stage::Running {
                     _requester: requester,
                 }
             }
@@ -50,12 +68,12 @@ impl<P: Ports> Group<P> {
 
     /// Called when the applier has finished or given up, and when the node stops.
     pub(crate) fn end_conversion(&mut self) {
-        self.set_conversion(Conversion::Idle);
+        self.set_conversion(Stage::Idle);
     }
 
-    fn set_conversion(&mut self, stage: Conversion) {
-        self.view.serving.is_converting = !matches!(stage, Conversion::Idle);
-        self.conversion = stage;
+    fn set_conversion(&mut self, stage: Stage) {
+        self.view.serving.is_converting = !matches!(stage, Stage::Idle);
+        self.conversion.stage = stage;
     }
 
     fn is_conversion_due(&self) -> bool {
@@ -83,11 +101,15 @@ impl<P: Ports> Group<P> {
     }
 
     pub(crate) fn conversion_warning(&self) -> Option<HealthWarning> {
-        let is_stuck = self.is_conversion_due() && self.other_voters().next().is_none();
-        is_stuck.then(|| {
-            HealthWarning::no_checksums(
-                "restart this node, which then adds them before it serves. As the only voter, it cannot do that now",
-            )
-        })
+        let due_since = self.conversion.due_since?;
+        let cause = if self.other_voters().next().is_none() {
+            "restart this node, which then adds them before it serves. As the only voter, it cannot do that now"
+        } else if self.view.now.instant >= due_since + LONG_WAIT && !self.view.serving.is_converting
+        {
+            "it waits for its turn, which needs all voters to be healthy, and those with lower ids to have theirs"
+        } else {
+            return None;
+        };
+        Some(HealthWarning::no_checksums(cause))
     }
 }

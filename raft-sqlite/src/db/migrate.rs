@@ -99,8 +99,14 @@ impl<A: Application> Db<A> {
     /// Reads the current history. A node that has just joined may have to catch up first.
     async fn migration_history(&self) -> Result<History, Error> {
         let deadline = Instant::now() + MIGRATION_TIMEOUT;
+        // A program must also start on a node in the minority. The nodes check the planned command themselves.
+        let db = Self {
+            is_for_operator: true,
+            ..self.current()
+        };
+
         loop {
-            match self.current().read(History::read).await {
+            match db.read(History::read).await {
                 Err(Error::Read(ReadError::TimedOut { .. } | ReadError::Outvoted))
                     if Instant::now() < deadline => {}
                 result => return result,

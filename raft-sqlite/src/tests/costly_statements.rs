@@ -144,6 +144,41 @@ fn long_patterns_and_deep_expressions_fit_on_the_stack() {
 }
 
 #[test]
+fn a_view_that_is_deeply_nested_can_be_read_with_the_schema() {
+    let mut view = "SELECT 1".to_owned();
+    for _ in 0..100 {
+        view = format!("SELECT (SELECT 1 FROM ({view})){}", "+1".repeat(900));
+    }
+
+    let mut replica = Replica::new();
+    // The large value makes the thread for the WAL read the schema too.
+    let commands = [
+        Command::sql(&format!("CREATE VIEW deep AS {view}")),
+        Command::sql(
+            "CREATE TABLE t AS SELECT zeroblob(10000000) AS x UNION ALL SELECT zeroblob(10000000)",
+        ),
+    ];
+    for answer in replica.apply(1, &commands) {
+        answer.unwrap();
+    }
+    test_support::wait_until("the copy of the WAL", || {
+        fs::metadata(replica.machine.file()).unwrap().len() > 10_000_000
+    });
+
+    let mut replica = replica.restart().restore().shrink().convert();
+    replica.fingerprint();
+    replica.apply(3, &[Command::sql("DELETE FROM t")])[0]
+        .as_ref()
+        .unwrap();
+    assert_eq!(replica.query("SELECT count(*) FROM t").unwrap(), "0");
+
+    let file = replica.folder.path().join("exported");
+    replica.machine.export().unwrap()(&mut File::create(&file).unwrap()).unwrap();
+    replica.machine.first_state(&file).unwrap()(&mut Vec::new()).unwrap();
+    crate::write_first_state(&file, replica.folder.path().join("first"), &[]).unwrap();
+}
+
+#[test]
 fn a_write_that_is_undone_gives_its_disk_space_back() {
     const INSERT: &str =
         "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 100)

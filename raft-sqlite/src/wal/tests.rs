@@ -8,7 +8,7 @@ use test_support::wait_until;
 use super::*;
 
 struct Database {
-    writer: Connection,
+    writer: OwnedConnection,
     pool: Arc<Pool>,
     folder: TempDir,
 }
@@ -59,7 +59,7 @@ fn assert_failure_keeps_the_wal(mut db: Database, worker: Worker, bytes: u64) {
         "{error}"
     );
     copier.stop(&db.writer);
-    db.writer = Connection::open_in_memory().unwrap();
+    db.writer = OwnedConnection::new(Connection::open_in_memory().unwrap());
     assert!(db.pool.wal_bytes() > bytes && db.file_bytes() < bytes);
 
     db.writer = ffi::open(&db.folder.path().join("db"), OpenFlags::default()).unwrap();

@@ -142,7 +142,7 @@ fn preview(report: &ClusterReport, trusted: &str, out: &mut Out) -> anyhow::Resu
     )))?;
     out.line(
         "After a new comparison, each node that differs would stop serving, set its state aside, and receive the trusted one.\n\
-         A rebuild drops that node's log, and ends its cursors that have not reached the trusted state.\n\
+         If that node's state differs, a rebuild drops its log, and ends its cursors that are behind.\n\
          Nothing was changed. To do this, add --yes.",
     )?;
     Ok(Exit::NotDone)

@@ -84,7 +84,7 @@ impl<P: Ports> Group<P> {
         own.is_rebuilding = notes.is_rebuilding;
         own.is_in_minority = notes.is_in_minority;
         own.is_damaged = is_damaged;
-        own.wants_conversion = self.memory.wants_conversion();
+        own.wants_conversion = self.memory.wants_conversion() && !is_damaged;
         own.waits_at_variant = self.ports.applied().waits_at_variant && self.snapshots.is_on_disk;
 
         self.view.serving.is_outvoted = own.is_outvoted || notes.is_in_doubt;

@@ -206,7 +206,8 @@ fn convert_under_load(report: &mut Report, random: &mut Random) -> Result<()> {
         add_rows(&replicas, &slots[0], 8 * MIB / 400, 390)?;
         replicas.wait_all_applied(WAIT_TIMEOUT)?;
     }
-    let bytes = fs::metadata(database_file(&slots[0])?)?.len();
+    let size = "SELECT printf('%d MiB', page_count * page_size >> 20) FROM pragma_page_count, pragma_page_size";
+    let size = tables::query(&replicas, &slots[0], size)?;
 
     let began = Instant::now();
     let stats = with_exactly_once_load(&replicas, random, |timeline, _| {
@@ -222,8 +223,7 @@ fn convert_under_load(report: &mut Report, random: &mut Random) -> Result<()> {
         timeline.wait_for_responses(&replicas, timeline.response_count() + 100)
     })?;
     report.print_progress(&format!(
-        "converted three times {} MiB in {:?}: {stats}",
-        bytes / MIB,
+        "converted three times {size} in {:?}: {stats}",
         began.elapsed()
     ));
 

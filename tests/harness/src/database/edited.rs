@@ -151,9 +151,10 @@ fn end_difference(report: &Report, replicas: &Replicas, right: &Slot, copy: &Slo
     let trust = format!("compare --trust {}", right.status()?.id);
     report.print_progress(&raftctl(replicas, &trust, 2, "Nothing was changed")?);
     for (slot, expected) in [(right, "100"), (copy, "9000")] {
-        let balance = tables::query(replicas, slot, BALANCE)?;
+        // With five nodes, the copy is in the minority, and answers no query.
+        let balance = sqlite3(&database_file(slot)?, BALANCE)?;
         ensure!(
-            balance == expected,
+            balance.trim() == expected,
             "before the decision, {slot} has the balance {balance}"
         );
     }
