@@ -4,7 +4,7 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OptionalExtension as _};
 
 use crate::expressions::Expressions;
-use crate::{Error, guard, stack};
+use crate::{Error, stack};
 
 /// Finds a table in which `CREATE TABLE … AS` has invented a random name for the sixth column of the same name.
 const RANDOM_COLUMN: &str = r#"SELECT name FROM main.sqlite_schema

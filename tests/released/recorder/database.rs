@@ -1,11 +1,11 @@
 //! The recording with a SQLite database.
 
 use anyhow::{Result, ensure};
-use raft_actor::{Config, Propose, Raft};
+use raft_actor::{Config, Propose};
 use raft_sqlite::{Db, Error, Migration, Options, Statement};
 
 use crate::application::{Command, History, dump};
-use crate::proposer::Proposer;
+use crate::proposer::{Proposer, lead};
 
 const INSERT: &str = "INSERT INTO history (event) VALUES ('plain SQL') RETURNING *";
 
@@ -27,7 +27,7 @@ const STATEMENTS: [&str; 12] = [
 
 /// Returns the final state.
 pub(crate) async fn record(config: Config, takes_snapshot: bool) -> Result<Vec<String>> {
-    let raft = Raft::lead_with(config, Db::<History>::with(Options::new())).await?;
+    let raft = lead(config, Db::<History>::with(Options::new())).await?;
     let db = Db::<History>::new(raft.clone());
     let mut proposer = Proposer::new(raft.clone()).await?;
 

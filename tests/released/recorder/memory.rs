@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use anyhow::Result;
-use raft_actor::{ApplyError, Config, ProposalId, Propose, Raft, StateMachine};
+use raft_actor::{ApplyError, Config, Propose, StateMachine};
 #[cfg(not(feature = "version-1"))]
 use raft_actor::{
     At as EntryContext, Capture as SnapshotWriter, capture as write_snapshot,
@@ -13,12 +13,12 @@ use raft_actor::{
 #[cfg(feature = "version-1")]
 use raft_actor::{EntryContext, SnapshotWriter, read_snapshot, write_snapshot};
 
-use crate::proposer::{DAY, Proposer, open_session};
+use crate::proposer::{DAY, ProposalId, Proposer, lead, open_session};
 use crate::state::{Chain, Command, Entry, Extension, Response, State, Value};
 
 /// Returns the final state.
 pub(crate) async fn record(config: Config, takes_snapshot: bool) -> Result<Vec<String>> {
-    let raft = Raft::lead_with(config, State::default()).await?;
+    let raft = lead(config, State::default()).await?;
 
     // After a restart, early commits give their first entry a timestamp that is lower than the log time.
     let command = Propose::of(&note("no session"))?;
@@ -155,7 +155,15 @@ impl StateMachine for State {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(self.clone())
+        let state = self.clone();
+        #[cfg(feature = "version-4")]
+        let state = &state;
+        write_snapshot(state)
+    }
+
+    #[cfg(feature = "version-4")]
+    fn fingerprint(&self) -> Result<Option<raft_actor::FingerprintWriter>, raft_actor::Fatal> {
+        Ok(None)
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {

@@ -5,7 +5,11 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use anyhow::Result;
-use raft_actor::{OpenSession, ProposalId, Propose, ProposeError, Raft, SessionId};
+#[cfg(feature = "version-4")]
+pub(crate) use raft_actor::sessions::{ProposalId, SessionId};
+use raft_actor::{Config, OpenSession, Propose, ProposeError, Raft, StateMachine};
+#[cfg(not(feature = "version-4"))]
+pub(crate) use raft_actor::{ProposalId, SessionId};
 use serde::Serialize;
 
 use crate::outcome::outcome;
@@ -73,6 +77,8 @@ impl Proposer {
                 | ProposeError::Cancelled
                 | ProposeError::SessionExpired(_),
             ) => Ok(()),
+            #[cfg(feature = "version-4")]
+            Err(ProposeError::ResponseNotEncoded { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
@@ -105,4 +111,17 @@ impl Proposer {
 pub(crate) async fn open_session(raft: &Raft, timeout: Duration) -> Result<SessionId> {
     let session = raft.open_session(OpenSession::new().expires_after(timeout));
     Ok(session.await?.id())
+}
+
+/// Starts the node, which creates its cluster or continues it.
+pub(crate) async fn lead(config: Config, machine: impl StateMachine) -> Result<Raft> {
+    #[cfg(feature = "version-4")]
+    let raft = Raft::start_with(config.lead(), machine).await?;
+    #[cfg(not(feature = "version-4"))]
+    let raft = Raft::lead_with(config, machine).await?;
+
+    // The log of an older commit has commands that cannot be decoded, so the node doubts its state for a moment.
+    #[cfg(feature = "version-4")]
+    raft.read_index().await?;
+    Ok(raft)
 }

@@ -1,5 +1,8 @@
 //! The text for the outcome of a proposal, which the recorder stores and the tests compare.
 
+#[cfg(not(any(test, feature = "version-4")))]
+use raft_actor::ProposalId;
+#[cfg(any(test, feature = "version-4"))]
 use raft_actor::sessions::ProposalId;
 use raft_actor::{ProposeError, Raft};
 
@@ -14,7 +17,8 @@ pub(crate) async fn outcome(raft: &Raft, id: ProposalId) -> String {
         Err(ProposeError::Refused { index, reason, .. }) => {
             format!("refused at {}: {}", index.0, reason.reason())
         }
-        // The recorded release has reported this as a refusal.
+        // The earlier commits have reported this as a refusal.
+        #[cfg(any(test, feature = "version-4"))]
         Err(ProposeError::ResponseNotEncoded { index, why, .. }) => {
             format!(
                 "refused at {}: its response cannot be encoded: {why}",
