@@ -294,9 +294,8 @@ impl<D: DiskStateMachine> OnDisk<D> {
         Self::with(D::open)
     }
 
-    /// Like [`new`](Self::new), but the node calls `open` instead, at its start and whenever it replaces
-    /// the database. Before a
-    /// [rebuild](crate::Raft::trust), the node also calls it for a trial database, which it closes at once.
+    /// Like [`new`](Self::new), but the node calls `open` instead, at its start and whenever it replaces the
+    /// database. Before a [rebuild](crate::Raft::trust), the node also calls it for a trial database, which it closes at once.
     #[must_use]
     pub fn with(open: impl FnMut(&Path) -> Result<D, Fatal> + Send + 'static) -> Self {
         Self {

@@ -310,7 +310,8 @@ impl Config {
     /// new version with this setting off. One such voter holds the switch, whichever node leads. Later, call
     /// [`Raft::allow_upgrade`](crate::Raft::allow_upgrade) on these voters, or restart them with the setting on.
     ///
-    /// With this setting off on all nodes, a new cluster starts at version 0 of the state machine and 3 of the library.
+    /// With this setting off on all nodes, a new cluster starts at version 0 of the state machine, and at the newest
+    /// version of the library.
     #[must_use]
     pub fn automatic_upgrade(mut self, on: bool) -> Self {
         self.automatic_upgrade = on;
