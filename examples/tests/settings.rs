@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use processes::{Capture, Process};
+use processes::{Capture, Process, Signal};
 use tempfile::TempDir;
 use test_support::{TIMEOUT, free_address, http, wait_for, wait_until};
 
@@ -16,14 +16,19 @@ fn kv(folder: &TempDir, http: &str, start: &str) -> Command {
     command
 }
 
-/// Runs a node until it has logged all `texts`, and returns its log.
-fn wait_for_log(command: Command, texts: &[&str]) -> String {
+/// Starts a node, and waits until it has logged all `texts`.
+fn start_until_logged(command: Command, texts: &[&str]) -> Process {
     let process = Process::start("kv", command, Capture::in_memory().ok()).unwrap();
     for text in texts {
         wait_for(TIMEOUT, || process.read_log().contains(text).then_some(()))
             .unwrap_or_else(|| panic!("{}", process.error_with_log(text)));
     }
-    process.read_log()
+    process
+}
+
+/// Runs a node until it has logged all `texts`, and returns its log.
+fn wait_for_log(command: Command, texts: &[&str]) -> String {
+    start_until_logged(command, texts).read_log()
 }
 
 #[test]
@@ -86,7 +91,14 @@ fn a_variable_sets_up_the_server_and_overrides_the_file() {
 #[test]
 fn only_a_server_needs_an_address_for_its_variables() {
     let folder = tempfile::tempdir().unwrap();
-    wait_for_log(kv(&folder, "127.0.0.1:0", "lead"), &["serving clients"]);
+
+    // An extraction needs the cluster's id, which a node may not have stored when it begins to serve.
+    let node = start_until_logged(
+        kv(&folder, "127.0.0.1:0", "lead"),
+        &["serving clients", "formed a new cluster"],
+    );
+    node.signal(Signal::TERM);
+    assert!(node.wait(TIMEOUT).unwrap().success());
 
     for (arguments, code, text) in [
         ("--cluster-start=lead --data=data", 2, "--http <ADDRESS>"),
