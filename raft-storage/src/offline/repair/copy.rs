@@ -21,7 +21,7 @@ use crate::{
         store::state::{self, NodeRecords},
     },
     format::records::{self, FolderOwner},
-    notes::{COPY, DECLARED_WRONG, OUTVOTED, TIE},
+    notes::{COPY, DECLARED_WRONG, DOUBT, MINORITY, OUTVOTED, RESPONSES_CONFIRMED, TIE},
     offline::{BackupSummary, OfflineError, backup::create_folder},
 };
 
@@ -220,7 +220,15 @@ pub(super) fn copy_records(
     if let Some(known) = own.record("known") {
         kept.set_known_members(change, &known);
     }
-    for name in [COPY, DECLARED_WRONG, OUTVOTED, TIE] {
+    for name in [
+        COPY,
+        DECLARED_WRONG,
+        DOUBT,
+        MINORITY,
+        OUTVOTED,
+        RESPONSES_CONFIRMED,
+        TIE,
+    ] {
         kept.set_cursor(change, name, own.note(name));
     }
     kept.count_change(change);

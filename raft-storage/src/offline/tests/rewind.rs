@@ -2,7 +2,7 @@
 
 use super::repair::{Step::*, damage, folder_of, repaired};
 use super::*;
-use crate::notes::{COPY, FAILED_BATCH, OUTVOTED, TIE};
+use crate::notes::{COPY, DOUBT, FAILED_BATCH, MINORITY, OUTVOTED, RESPONSES_CONFIRMED, TIE};
 use crate::offline::{RestoredCursors, restore_before_with, restore_with};
 
 /// Restores into an empty folder, and checks that no source has changed.
@@ -345,6 +345,21 @@ fn another_nodes_snapshot_makes_an_outvoted_node_a_copy() {
 }
 
 #[cfg(feature = "rocksdb")]
+#[test]
+fn a_repair_of_damaged_records_keeps_the_notes_of_a_difference() {
+    let dir = log_after(5);
+    let notes = [TIE, MINORITY, DOUBT, RESPONSES_CONFIRMED];
+    set_note(&dir, "printer");
+    for name in notes {
+        set_note(&dir, name);
+    }
+    damage(&dir, "printer");
+
+    let (to, _) = repaired(&dir, &[]);
+    let expected = notes.map(|name| (name.to_owned(), LogIndex(7)));
+    assert_eq!(content(&to).cursors, expected.into());
+}
+
 #[test]
 fn a_conversion_and_a_recovery_keep_the_notes_and_what_was_set_aside() {
     let dir = log_after(5);
