@@ -128,7 +128,6 @@ impl Replica {
                 index: at.index,
                 version: self.ledger.versions().machine,
                 is_refused,
-                was_stored: at.index <= self.last_at_start.index,
                 findings: &findings,
             })?;
         }

@@ -70,8 +70,8 @@ pub(super) struct StoredOutcomes {
     refused_from: LogIndex,
     /// The first and the last index of each run of refused commands.
     refused: Vec<(LogIndex, LogIndex)>,
-    /// The entries whose refusals are not binding. The node could not decode them when it applied its log again without
-    /// outcomes, so its earlier program may have applied them.
+    /// The entries whose refusals are not binding. The node could not decode them while it caught up without
+    /// outcomes, so another program may have applied them.
     #[serde(default)]
     unconfirmed: Option<RangeInclusive<LogIndex>>,
     ignored: IgnoredFields,
@@ -142,8 +142,6 @@ pub(super) struct AppliedCommand<'a> {
     /// The version of the state machine at this entry.
     pub(super) version: u32,
     pub(super) is_refused: bool,
-    /// Whether the entry was in the log before this start.
-    pub(super) was_stored: bool,
     pub(super) findings: &'a Findings,
 }
 
@@ -289,7 +287,7 @@ impl Outcomes {
             }
         }
         if command.findings.is_undecodable {
-            self.record_undecodable(command, is_checked);
+            self.record_undecodable(command.index, is_checked);
         }
         Ok(())
     }
@@ -315,18 +313,15 @@ impl Outcomes {
     }
 
     #[cold]
-    fn record_undecodable(&mut self, command: &AppliedCommand<'_>, is_checked: bool) {
-        let index = command.index;
+    fn record_undecodable(&mut self, index: LogIndex, is_checked: bool) {
         let is_new = self.ignored.insert(WHOLE_COMMAND, index);
-        if is_checked {
+        if is_checked || !self.is_history(index) {
             return;
         }
 
-        if command.was_stored {
-            let known = self.unconfirmed.take().unwrap_or(index..=index);
-            self.unconfirmed = Some(index.min(*known.start())..=index.max(*known.end()));
-        }
-        if is_new && self.is_history(index) {
+        let known = self.unconfirmed.take().unwrap_or(index..=index);
+        self.unconfirmed = Some(index.min(*known.start())..=index.max(*known.end()));
+        if is_new {
             self.raise_doubt(index, "cannot decode a command in the log");
         }
     }
@@ -415,7 +410,6 @@ mod tests {
             index: LogIndex(3),
             version: 1,
             is_refused: true,
-            was_stored: true,
             findings: &findings,
         };
 
@@ -423,6 +417,32 @@ mod tests {
         assert!(earlier.find_change(&command, 1).is_some());
         earlier.ignored.insert(WHOLE_COMMAND, LogIndex(3));
         assert_eq!(earlier.find_change(&command, 1), None);
+    }
+
+    /// The node may be stopped before it has compared its state.
+    #[test]
+    fn a_command_that_cannot_be_decoded_stays_refused_only_if_it_was_not_history() {
+        for (history_end, may_be_applied) in [(None, true), (Some(3), true), (Some(2), false)] {
+            let mut outcomes = Outcomes {
+                history_end: history_end.map(LogIndex),
+                ..Outcomes::default()
+            };
+            outcomes.record_undecodable(LogIndex(3), false);
+
+            let earlier = StoredOutcomes {
+                refused_from: LogIndex(1),
+                refused: vec![(LogIndex(3), LogIndex(3))],
+                unconfirmed: outcomes.unconfirmed,
+                ..stored_through_entry_5()
+            };
+            let applied = AppliedCommand {
+                index: LogIndex(3),
+                version: 1,
+                is_refused: false,
+                findings: &Findings::default(),
+            };
+            assert_eq!(earlier.find_change(&applied, 1).is_none(), may_be_applied);
+        }
     }
 
     #[test]
