@@ -88,6 +88,8 @@ pub(crate) trait ApplierPorts {
     fn publish(&mut self, progress: ApplyProgress);
     /// Sends the node's outcomes to the storage.
     fn save_outcomes(&mut self, outcomes: SaveOutcomes);
+    /// Moves the saved cursors back to `position`, but not before their positions at the start. They are not saved again.
+    fn rewind_cursors(&mut self, position: LogIndex);
     /// Saves the state after the entry at `index`. Unlike the other methods, this one blocks. A node without a data
     /// folder keeps nothing across a restart, so it saves nothing here either.
     fn set_aside(

@@ -1,7 +1,7 @@
 //! Sends the positions of [cursors](super::cursors) to the storage, from any thread.
 //!
 //! Invariants:
-//! - A late save neither moves a cursor back, nor recreates a deleted cursor.
+//! - A late save neither moves a cursor back, nor recreates a deleted cursor, nor undoes a [rewind](CursorStore::rewind).
 //! - Compaction sees the saved positions, because the subscribers continue there after a restart.
 
 use std::collections::BTreeMap;
@@ -22,12 +22,14 @@ pub(super) struct CursorId(u64);
 struct SavedCursor {
     name: String,
     position: LogIndex,
+    position_at_start: LogIndex,
 }
 
 /// See the [module](self).
 pub(super) struct CursorStore {
     saved: BTreeMap<CursorId, SavedCursor>,
     next_id: u64,
+    is_rewound: bool,
     storage: Addr<LogStorage>,
     memory: Arc<SharedMemory>,
 }
@@ -37,6 +39,7 @@ impl CursorStore {
         Self {
             saved: BTreeMap::new(),
             next_id: 0,
+            is_rewound: false,
             storage,
             memory,
         }
@@ -49,7 +52,12 @@ impl CursorStore {
 
         let name = name.to_owned();
         lock(&self.memory.cursors).insert(name.clone(), position);
-        self.saved.insert(id, SavedCursor { name, position });
+        let saved = SavedCursor {
+            name,
+            position,
+            position_at_start: position,
+        };
+        self.saved.insert(id, saved);
         id
     }
 
@@ -62,6 +70,10 @@ impl CursorStore {
     /// Asks the storage to save these positions. It does so before it handles a later request to close, and reports a
     /// failed write to the node itself.
     pub(super) fn save(&mut self, positions: &[(CursorId, LogIndex)]) {
+        if self.is_rewound {
+            return;
+        }
+
         let mut update = MetadataUpdate::default();
         for &(id, position) in positions {
             if let Some(saved) = self.saved.get_mut(&id)
@@ -77,6 +89,24 @@ impl CursorStore {
             // Only now, or a compaction that relies on the new positions could be written before them.
             self.publish_positions();
         }
+    }
+
+    /// Moves the cursors back to `position`, and ignores all later saves. A cursor keeps what it had reached before this
+    /// start, because a new process knows of no agreement, and would otherwise repeat the whole log.
+    pub(super) fn rewind(&mut self, position: LogIndex) {
+        self.is_rewound = true;
+
+        let mut update = MetadataUpdate::default();
+        for saved in self.saved.values_mut() {
+            let earlier = position.max(saved.position_at_start);
+            if earlier < saved.position {
+                saved.position = earlier;
+                update.cursors.insert(saved.name.clone(), Some(earlier));
+            }
+        }
+
+        self.publish_positions();
+        self.storage.do_send(update);
     }
 
     pub(super) fn delete(&mut self, id: CursorId) -> Request<LogStorage, MetadataUpdate> {

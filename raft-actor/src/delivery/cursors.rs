@@ -39,7 +39,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// The named subscriber positions that this node saves to disk. See the [module](self).
 pub(crate) struct Cursors {
     cursors: BTreeMap<String, CursorState>,
-    store: Arc<Mutex<CursorStore>>,
+    pub(super) store: Arc<Mutex<CursorStore>>,
     /// Has one receiver for each save that has not reached the storage yet.
     pub(super) running_saves: watch::Sender<()>,
     saved_at: Instant,

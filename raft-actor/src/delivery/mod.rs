@@ -27,7 +27,7 @@ mod waiters;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
@@ -51,6 +51,7 @@ use crate::shared::scan::ScanLimiter;
 
 use crate::shared::message::{ComponentFailed, FromDelivery, StopDelivery, ToDelivery};
 pub(crate) use applier::{Applier, ApplierPorts};
+use cursor_store::CursorStore;
 use cursors::Cursors;
 pub(crate) use cursors::SaveCursors;
 use registry::Subscriptions;
@@ -127,6 +128,7 @@ pub(crate) struct Delivery {
 struct ActorPorts {
     log: Rc<SubscriptionLog>,
     storage: Addr<LogStorage>,
+    cursor_store: Arc<Mutex<CursorStore>>,
     progress: watch::Sender<ApplyProgress>,
     node: Recipient<FromDelivery>,
     failure_recipient: Recipient<ComponentFailed>,
@@ -173,6 +175,10 @@ impl ApplierPorts for ActorPorts {
         self.storage.do_send(outcomes);
     }
 
+    fn rewind_cursors(&mut self, position: LogIndex) {
+        raft_net::lock(&self.cursor_store).rewind(position);
+    }
+
     fn resume_later(&mut self) {
         self.deferred_actions.should_resume = true;
     }
@@ -206,9 +212,15 @@ impl Delivery {
             batch_memory: RefCell::default(),
             log_read_permits: Semaphore::new(MAX_LOG_READS),
         };
+        let cursors = Cursors::new(
+            parts.cursors,
+            parts.storage.clone(),
+            Arc::clone(&parts.memory),
+        );
         let actors = ActorPorts {
             log: Rc::new(log),
-            storage: parts.storage.clone(),
+            storage: parts.storage,
+            cursor_store: Arc::clone(&cursors.store),
             progress: parts.progress,
             node: parts.node,
             failure_recipient: parts.failure_recipient,
@@ -223,7 +235,7 @@ impl Delivery {
         Self {
             id: parts.id,
             cursor_warnings,
-            cursors: Cursors::new(parts.cursors, parts.storage, Arc::clone(&parts.memory)),
+            cursors,
             applier: Applier::new(
                 parts.id,
                 &parts.metrics,

@@ -80,7 +80,14 @@ warnings! {
     #[error(
         "the replicas differ{}. Replace no node, and run `raftctl compare`: the first difference is between entries {} and \
          {index}",
-        if *is_in_minority { ", and this node does not serve, because it is in the minority" } else { "" },
+        if *is_in_doubt {
+            ", and this node does not serve, because its program cannot read a field or a command in the log: return to the \
+             previous program"
+        } else if *is_in_minority {
+            ", and this node does not serve, because it is in the minority"
+        } else {
+            ""
+        },
         agreed.next().min(*index)
     )]
     ReplicasDiffer: Now {
@@ -91,6 +98,9 @@ warnings! {
         index: LogIndex,
         /// Whether a majority of the voters agrees on another state than this node's. The majority can be wrong.
         is_in_minority: bool,
+        /// Whether this node's program could not read a field or a command while it built its state. The node then does not
+        /// serve, and upgrading the other nodes to the same program can lose data.
+        is_in_doubt: bool,
     },
     /// Some of the addresses in [`Config::cluster`](crate::Config::cluster) or [`Config::join`](crate::Config::join)
     /// belong to another cluster. The node logs these addresses.

@@ -123,7 +123,12 @@ pub(crate) enum FromDelivery {
     /// A majority has the same digest at this index as this node, which is outvoted.
     ResponsesAgree(LogIndex),
     /// The digests differ at `index`, and no majority has agreed since the entry `agreed`.
-    ResponsesTied { agreed: LogIndex, index: LogIndex },
+    ResponsesTied {
+        agreed: LogIndex,
+        index: LogIndex,
+        /// Whether a digest that differs from this node's is a vote.
+        is_disputed: bool,
+    },
     /// The digest at this index differs from the majority's. The node's failure follows.
     Diverged(LogIndex),
     /// A transaction with several entries up to this index has failed. The node's failure follows.

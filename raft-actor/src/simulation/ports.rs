@@ -357,6 +357,9 @@ impl ApplierPorts for SimApplierPorts {
         self.unsaved_outcomes = Some(outcomes);
     }
 
+    /// A simulated node has no cursors.
+    fn rewind_cursors(&mut self, _: LogIndex) {}
+
     fn read(&mut self, read: ReadEntries) {
         self.read = Some(read);
     }

@@ -108,6 +108,10 @@ fn stops_applying(warning: &HealthWarning) -> bool {
                 is_in_minority: true,
                 ..
             }
+            | HealthWarning::ReplicasDiffer {
+                is_in_doubt: true,
+                ..
+            }
     )
 }
 

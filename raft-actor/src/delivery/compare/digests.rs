@@ -259,6 +259,22 @@ impl Digests {
             .record_comparison(now, last_agreed, differ))
     }
 
+    /// Whether one of `voters` has voted for another digest at `index` than this node has.
+    pub(crate) fn is_disputed_at(&self, index: LogIndex, voters: &BTreeSet<NodeId>) -> bool {
+        let report_of = |id| self.reported.get(&index)?.get(id);
+        let own = report_of(&self.own_id).map(|report| report.digest);
+
+        voters
+            .iter()
+            .filter_map(report_of)
+            .any(|report| report.is_vote && Some(report.digest) != own)
+    }
+
+    /// The last entry for which a majority had the same digest, as far as this process knows.
+    pub(crate) fn last_agreed_index(&self) -> LogIndex {
+        self.disagreement.last_agreed_index
+    }
+
     /// Returns a warning if the replicas differ and no majority agrees.
     pub(crate) fn warning(&self) -> Option<HealthWarning> {
         self.disagreement.warning()
@@ -436,6 +452,8 @@ mod tests {
         let check = |is_copy| after([9, 9]).check_divergence(&voters, is_copy, Instant::now());
         assert_eq!(check(false), Ok(Some((LogIndex::ZERO, LogIndex(9)))));
         assert_eq!(check(true).map(drop), DIVERGED_FAILURE);
+        assert!(after([9, 10]).is_disputed_at(LogIndex(9), &voters));
+        assert!(!after([10, 9]).is_disputed_at(LogIndex(9), &voters));
         assert_eq!(after([9, 9]).last_confirmed(&voters), None);
         assert_eq!(after([9, 9]).last_confirmed(&[NodeId(1)].into()), None);
         assert_eq!(after([9, 10]).last_confirmed(&voters), Some(LogIndex(9)));
@@ -462,6 +480,7 @@ mod tests {
             agreed: LogIndex(agreed),
             index: LogIndex(index),
             is_in_minority: false,
+            is_in_doubt: false,
         })
     }
 

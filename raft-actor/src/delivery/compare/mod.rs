@@ -123,17 +123,30 @@ impl<P: ApplierPorts> Applier<P> {
             .check_divergence(&self.voters, notes.is_copy, now)
         {
             Ok(None) => {}
-            Ok(Some((agreed, index))) => self
-                .ports
-                .send_to_node(FromDelivery::ResponsesTied { agreed, index }),
+            Ok(Some((agreed, index))) => self.ports.send_to_node(FromDelivery::ResponsesTied {
+                agreed,
+                index,
+                is_disputed: self.digests.is_disputed_at(index, &self.voters),
+            }),
             Err(failure) => {
                 if let NodeFailure::Diverged { index, .. } = failure {
                     // An older release can resolve the difference, and would leave the wrong outcomes behind.
                     self.ports.save_outcomes(Vec::new().into());
+                    self.rewind_cursors_before_unconfirmed_refusals();
                     self.ports.send_to_node(FromDelivery::Diverged(index));
                 }
                 self.fail(failure);
             }
+        }
+    }
+
+    /// The majority may have applied a command that this node has refused since the last agreement. A corrected program
+    /// applies it too, and the subscribers must then receive it.
+    fn rewind_cursors_before_unconfirmed_refusals(&mut self) {
+        let agreed = self.digests.last_agreed_index();
+        let (_, refusals) = self.replica.borrow().ledger.refusals_after(agreed);
+        if let Some((first, _)) = refusals.first() {
+            self.ports.rewind_cursors(first.prev().max(agreed));
         }
     }
 

@@ -68,6 +68,32 @@ async fn a_late_save_neither_moves_a_cursor_back_nor_affects_a_deleted_cursor() 
     assert_eq!(disk.open(Some(NodeId(1))).unwrap().cursors, expected.into());
 }
 
+#[actix::test]
+async fn a_rewind_ends_at_the_position_of_the_start_and_outlasts_a_late_save() {
+    let disk = MemoryDisk::new();
+    let log = disk.open(Some(NodeId(1))).unwrap().store;
+    let storage =
+        LogStorage::start_on_current_thread(log, FakeNode::default().start().recipient()).addr;
+    let mut store = CursorStore::new(storage, Arc::default());
+
+    let [ahead, behind, old] =
+        [("ahead", 0), ("behind", 0), ("old", 7)].map(|(name, at)| store.add(name, LogIndex(at)));
+    store.save(&[
+        (ahead, LogIndex(9)),
+        (behind, LogIndex(2)),
+        (old, LogIndex(9)),
+    ]);
+
+    store.rewind(LogIndex(5));
+    store.save(&[(ahead, LogIndex(10))]);
+
+    store.wait_for_earlier_writes().await.unwrap().unwrap();
+    disk.crash();
+    let expected =
+        [("ahead", 5), ("behind", 2), ("old", 7)].map(|(name, at)| (name.to_owned(), LogIndex(at)));
+    assert_eq!(disk.open(Some(NodeId(1))).unwrap().cursors, expected.into());
+}
+
 struct FlagActor(Rc<Cell<bool>>);
 
 impl Actor for FlagActor {

@@ -4,6 +4,7 @@
 //! - A difference stays noted until a comparison no longer finds it, or an operator has decided it.
 //! - A node leaves the minority when a majority has its state, when no other voter could serve, or by an operator's decision.
 //!   A tie changes nothing, because one stopped node of the majority is enough for a tie.
+//! - Only a member with a vote can *dispute* this node's responses, which lets a program with other outcomes start here.
 //! - An outvoted node keeps applying entries and keeps its whole log, so its state is still there to be trusted. It
 //!   serves again when a majority has the same responses, or when it no longer compares responses.
 
@@ -14,7 +15,6 @@ use raft_storage::notes::{
     COPY, DECLARED_WRONG, MINORITY, OUTVOTED, REBUILD, RESPONSES_CONFIRMED, TIE,
 };
 
-use super::RESPONSES;
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, ToDelivery};
 use crate::message::compare::{ComparedMember, Comparison, Verdict};
@@ -89,6 +89,7 @@ impl<P: Ports> Group<P> {
             agreed: self.comparer.findings.agreed,
             index,
             is_in_minority: notes.is_in_minority,
+            is_in_doubt: notes.is_in_doubt,
         })
     }
 
@@ -198,19 +199,16 @@ impl<P: Ports> Group<P> {
                 let is_in_minority = found
                     .member(self.view.id)
                     .is_some_and(|own| own.is_in_minority);
-                self.set_note(RESPONSES_CONFIRMED, (!is_in_minority).then_some(index));
-                self.note_difference(index);
+                self.note_difference_and_dispute(index, is_in_minority);
                 self.set_note(MINORITY, is_in_minority.then_some(index));
             }
             Verdict::Tie => {
                 tracing::error!(%index, "the replicas differ in {parts}, and no majority agrees: stop the clients that write, replace no node, and run `raftctl compare`");
 
-                let responses_differ = found.has_ignored_difference()
-                    || found
-                        .compared()
-                        .any(|member| member.parts.contains_key(RESPONSES));
-                self.set_note(RESPONSES_CONFIRMED, (!responses_differ).then_some(index));
-                self.note_difference(index);
+                let configuration = self.view.raft().map(|raft| raft.configuration());
+                let is_disputed =
+                    configuration.is_some_and(|it| found.disputes_responses(self.view.id, it));
+                self.note_difference_and_dispute(index, is_disputed);
             }
         }
     }
@@ -230,6 +228,20 @@ impl<P: Ports> Group<P> {
         self.set_note(TIE, before.max(Some(index)));
     }
 
+    /// Notes a difference at `index`, and whether this node's responses are disputed there. A later dispute stays.
+    fn note_difference_and_dispute(&mut self, index: LogIndex, is_disputed: bool) {
+        let notes = self.notes.summary();
+        let has_later_dispute = notes.has_disputed_responses && notes.differs_at > Some(index);
+        let confirmed_at = if is_disputed || has_later_dispute {
+            None
+        } else {
+            notes.differs_at.max(Some(index))
+        };
+
+        self.set_note(RESPONSES_CONFIRMED, confirmed_at);
+        self.note_difference(index);
+    }
+
     /// Forgets the difference, unless this node is outvoted: a restart must still bring back the state that differed.
     pub(super) fn clear_difference(&mut self) {
         if self.notes.get(OUTVOTED).is_none() {
@@ -240,11 +252,16 @@ impl<P: Ports> Group<P> {
     }
 
     /// Notes that the responses differ between the entries `agreed` and `index`, and that no majority agrees.
-    pub(crate) fn on_responses_tied(&mut self, agreed: LogIndex, index: LogIndex) {
+    pub(crate) fn on_responses_tied(
+        &mut self,
+        agreed: LogIndex,
+        index: LogIndex,
+        is_disputed: bool,
+    ) {
         if self.view.has_machine && index > self.comparer.requests.decided_at {
             let findings = &mut self.comparer.findings;
             findings.agreed = findings.agreed.max(agreed);
-            self.note_difference(index);
+            self.note_difference_and_dispute(index, is_disputed);
         }
     }
 

@@ -141,9 +141,54 @@ async fn a_verdict_does_not_count_without_this_node_or_against_a_decision() {
     assert!(!differs_after(&mut node, ids, MARKER.prev(), [0, 1, 2]));
     follow(&mut node, MARKER, ids[0], &[ids[2]]);
     assert!(!differs_after(&mut node, ids, MARKER, [1, 1, 2]));
-    node.group().on_responses_tied(LogIndex::ZERO, MARKER);
+    node.group().on_responses_tied(LogIndex::ZERO, MARKER, true);
     assert_eq!(node.group().notes.summary().differs_at, None);
     assert!(differs_after(&mut node, ids, MARKER.next(), [1, 1, 2]));
+}
+
+#[actix::test]
+async fn only_a_vote_disputes_the_responses() {
+    for (is_copy, ignores_responses) in [(false, false), (false, true), (true, false), (true, true)]
+    {
+        let (mut node, ids) = leader();
+        report(&mut node, ids, MARKER, [1, 2, 0]);
+        for (id, hash) in [(ids[0], 1), (ids[1], 2)] {
+            let parts = status(&mut node, id)
+                .parts
+                .as_mut()
+                .unwrap()
+                .as_mut()
+                .unwrap();
+            parts.insert(RESPONSES.to_owned(), PartHash { rows: 1, hash });
+        }
+        status(&mut node, ids[1]).is_copy = is_copy;
+        status(&mut node, ids[1]).ignores_responses = ignores_responses;
+
+        node.group().conclude_comparison();
+        assert_eq!(
+            node.group().notes.summary().has_disputed_responses,
+            !is_copy
+        );
+    }
+}
+
+#[actix::test]
+async fn a_comparison_does_not_overrule_a_later_tie_of_the_responses() {
+    for is_disputed in [false, true] {
+        let (mut node, ids) = leader();
+        node.group()
+            .on_responses_tied(LogIndex::ZERO, MARKER.next(), is_disputed);
+        assert_eq!(
+            node.group().notes.summary().has_disputed_responses,
+            is_disputed
+        );
+
+        assert!(differs_after(&mut node, ids, MARKER, [1, 2, 0]));
+        assert_eq!(
+            node.group().notes.summary().has_disputed_responses,
+            is_disputed
+        );
+    }
 }
 
 #[actix::test]

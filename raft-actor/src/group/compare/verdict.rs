@@ -103,6 +103,19 @@ impl Comparison {
         })
     }
 
+    /// Whether a member with a vote has other responses than member `id`.
+    pub(super) fn disputes_responses(&self, id: NodeId, configuration: &Configuration) -> bool {
+        let responses = |member: &ComparedMember| {
+            let compared = member.parts.get(RESPONSES).copied();
+            compared.or(member.ignored_responses)
+        };
+        let own = self.member(id).and_then(responses);
+
+        self.compared()
+            .filter(|member| configuration.votes(member.id) && !member.is_copy)
+            .any(|member| responses(member) != own)
+    }
+
     /// Whether the responses differ, although the verdict does not show it.
     pub(super) fn has_ignored_difference(&self) -> bool {
         let mut hashes = self.compared().map(|member| member.ignored_responses);

@@ -184,7 +184,11 @@ impl<P: Ports> Group<P> {
                 self.send_digest_without_vote(index, digest, announced)
             }
             FromDelivery::ResponsesAgree(index) => self.on_responses_agree(index),
-            FromDelivery::ResponsesTied { agreed, index } => self.on_responses_tied(agreed, index),
+            FromDelivery::ResponsesTied {
+                agreed,
+                index,
+                is_disputed,
+            } => self.on_responses_tied(agreed, index, is_disputed),
             FromDelivery::SetAside(result) => self.on_state_set_aside(result),
             FromDelivery::Diverged(index) => self.on_diverged(index),
             FromDelivery::BatchFailed(last) => self.note_failed_batch(last),

@@ -40,7 +40,13 @@ async fn assert_does_not_serve(node: &Raft) {
     assert_eq!(read.await, Err(ReadError::Outvoted));
 
     wait_for_difference(node).await;
-    assert_eq!(node.health().await.unwrap().why, Some(NotReady::Outvoted));
+    let health = node.health().await.unwrap();
+    assert_eq!(health.why, Some(NotReady::Outvoted));
+
+    // Unlike another node in the minority, this one must make the operator stop the upgrade.
+    let advises_rollback =
+        |it: &HealthWarning| it.to_string().contains("return to the previous program");
+    assert!(health.warnings.iter().any(advises_rollback), "{health:?}");
 }
 
 #[tokio::test]
@@ -119,6 +125,42 @@ async fn new_nodes_that_cannot_decode_the_log_neither_serve_nor_outvote_the_old_
 
     let comparison = leader.compare().await.unwrap();
     assert_eq!(comparison.verdict, Verdict::Tie);
+}
+
+#[tokio::test]
+async fn a_new_member_with_a_wrong_program_does_not_let_it_start_on_the_old_node() {
+    async fn try_on_new_member<New: Release>() {
+        let first = Host::without_socket();
+        let old = Raft::start_with(first.config().lead(), Notebook::<First>::default())
+            .await
+            .unwrap();
+        old.apply::<Notebook<_>>(&First::new("one", None))
+            .await
+            .unwrap();
+
+        let config = Host::without_socket()
+            .config()
+            .learner(true)
+            .join([&first.address]);
+        let _new = Raft::start_with(config, Notebook::<New>::default())
+            .await
+            .unwrap();
+        wait_until("a tie", async || {
+            old.compare().await.unwrap().verdict == Verdict::Tie
+        })
+        .await;
+        old.shutdown().await.unwrap();
+
+        let started = Raft::start_with(first.config(), Notebook::<New>::default()).await;
+        let error = started.expect_err("the node has started").to_string();
+        assert!(error.contains("which this node has applied"), "{error}");
+    }
+
+    // The first program is in doubt. The second one has no vote only because it is a learner.
+    tokio::join!(
+        try_on_new_member::<RenamedText>(),
+        try_on_new_member::<NeedsAuthor>()
+    );
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! A new release of a program cannot silently change what the old one has stored.
 
 mod commands;
+mod cursors;
 mod doubt;
 mod first_state;
 mod releases;

@@ -24,7 +24,7 @@ pub(super) struct DigestDisagreement {
     /// Whether the node has noted a difference. The warning then comes from the node, not from the applier.
     is_tied: bool,
     /// The last entry for which a majority had the same digest, as far as this process knows.
-    last_agreed_index: LogIndex,
+    pub(super) last_agreed_index: LogIndex,
     /// When the voters' digests were first seen to differ.
     pub(super) differ_since: Option<Instant>,
     /// The current warning, and when it was last logged.
@@ -86,6 +86,7 @@ impl DigestDisagreement {
                     agreed: self.last_agreed_index,
                     index,
                     is_in_minority: false,
+                    is_in_doubt: false,
                 };
                 self.logged_warning = Some((warning, now));
                 self.replicas_differ.set(1.0);
@@ -132,6 +133,7 @@ mod tests {
             agreed: LogIndex(agreed),
             index: LogIndex(index),
             is_in_minority: false,
+            is_in_doubt: false,
         })
     }
 
