@@ -100,6 +100,12 @@ impl CursorStore {
         for saved in self.saved.values_mut() {
             let earlier = position.max(saved.position_at_start);
             if earlier < saved.position {
+                tracing::warn!(
+                    cursor = saved.name,
+                    "moving a cursor back from entry {} to {earlier}, because this node may have wrongly refused a command \
+                     between them. A subscriber that skips repeats by their index would miss that command",
+                    saved.position
+                );
                 saved.position = earlier;
                 update.cursors.insert(saved.name.clone(), Some(earlier));
             }

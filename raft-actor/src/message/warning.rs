@@ -81,8 +81,8 @@ warnings! {
         "the replicas differ{}. Replace no node, and run `raftctl compare`: the first difference is between entries {} and \
          {index}",
         if *is_in_doubt {
-            ", and this node does not serve, because its program cannot read a field or a command in the log: return to the \
-             previous program"
+            ", and this node does not serve, because its state lacks a field or a command that its program could not read: \
+             return to the previous program first"
         } else if *is_in_minority {
             ", and this node does not serve, because it is in the minority"
         } else {

@@ -129,7 +129,7 @@ async fn new_nodes_that_cannot_decode_the_log_neither_serve_nor_outvote_the_old_
 
 #[tokio::test]
 async fn a_new_member_with_a_wrong_program_does_not_let_it_start_on_the_old_node() {
-    async fn try_on_new_member<New: Release>() {
+    async fn try_on_new_member<New: Release>(is_learner: bool) {
         let first = Host::without_socket();
         let old = Raft::start_with(first.config().lead(), Notebook::<First>::default())
             .await
@@ -140,7 +140,7 @@ async fn a_new_member_with_a_wrong_program_does_not_let_it_start_on_the_old_node
 
         let config = Host::without_socket()
             .config()
-            .learner(true)
+            .learner(is_learner)
             .join([&first.address]);
         let _new = Raft::start_with(config, Notebook::<New>::default())
             .await
@@ -156,10 +156,10 @@ async fn a_new_member_with_a_wrong_program_does_not_let_it_start_on_the_old_node
         assert!(error.contains("which this node has applied"), "{error}");
     }
 
-    // The first program is in doubt. The second one has no vote only because it is a learner.
+    // The first member has no vote because it is in doubt, and the second because it is a learner.
     tokio::join!(
-        try_on_new_member::<RenamedText>(),
-        try_on_new_member::<NeedsAuthor>()
+        try_on_new_member::<RenamedText>(false),
+        try_on_new_member::<NeedsAuthor>(true)
     );
 }
 

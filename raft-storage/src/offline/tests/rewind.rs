@@ -344,7 +344,6 @@ fn another_nodes_snapshot_makes_an_outvoted_node_a_copy() {
     }
 }
 
-#[cfg(feature = "rocksdb")]
 #[test]
 fn a_repair_of_damaged_records_keeps_the_notes_of_a_difference() {
     let dir = log_after(5);
@@ -360,6 +359,7 @@ fn a_repair_of_damaged_records_keeps_the_notes_of_a_difference() {
     assert_eq!(content(&to).cursors, expected.into());
 }
 
+#[cfg(feature = "rocksdb")]
 #[test]
 fn a_conversion_and_a_recovery_keep_the_notes_and_what_was_set_aside() {
     let dir = log_after(5);
