@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 use crate::support::sums::*;
-use crate::support::{Requests, STEADY, in_time, wait_until};
+use crate::support::{Cluster, Requests, STEADY, in_time, wait_until};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Unordered {
@@ -299,9 +299,15 @@ async fn a_shutdown_cancels_a_fingerprint() {
 mod slow {
     use super::*;
 
+    async fn wait_until_ready(cluster: &Cluster, ids: [u64; 2]) {
+        for id in ids {
+            wait_until("readiness", async || cluster[id].ask(GetHealth).await.ready).await;
+        }
+    }
+
     #[actix::test]
     #[ignore = "keeps a cluster running for a long time"]
-    async fn a_removed_field_takes_no_node_out_of_service_even_after_trust() {
+    async fn a_removed_field_leaves_a_majority_in_service_even_after_trust() {
         let folder = TempDir::new().unwrap();
         let mut cluster = sums_in(&folder)
             .machine(|_| FirstRelease::default())
@@ -322,13 +328,17 @@ mod slow {
             let read = raft_actor::Read::new(|it: &FirstRelease| it.total);
             assert_eq!(cluster[id].ask_ok(read).await.value, 7);
         }
+
+        // The next comparison can put the remaining node in the minority.
         cluster.restart(1).await;
+        wait_until_ready(&cluster, [1, 2]).await;
+        cluster[1].stop().await;
+        cluster.spawn_with(1, SecondRelease::default());
+        wait_until_ready(&cluster, [1, 3]).await;
+
+        cluster[2].stop().await;
+        cluster.spawn_with(2, SecondRelease::default());
         cluster.wait_until_healthy().await;
-        for id in [1, 2] {
-            cluster[id].stop().await;
-            cluster.spawn_with(id, SecondRelease::default());
-            cluster.wait_until_healthy().await;
-        }
         for node in cluster.nodes() {
             wait_for_agreement(node).await;
         }
