@@ -17,7 +17,7 @@ concurrency:
 
 env:
   # A fixed version, because each new one has new lints, and warnings are errors.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 
 jobs:
   # Runs .ci/run for each change, and `make verify` every night and on request.
@@ -38,6 +38,9 @@ jobs:
       - name: Free disk space for the build folders
         run: sudo rm -rf /usr/local/lib/android /usr/local/.ghcup /usr/share/dotnet
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
@@ -54,21 +57,6 @@ jobs:
           git config --global --add safe.directory '*'
           sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" bash -c "$CHECKS"
           sudo chown -R "$USER" ~/.cache/raft-actor
-
-  oldest-rust:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 30
-    env:
-      # The `rust-version` of Cargo.toml.
-      RUSTUP_TOOLCHAIN: 1.89.0
-    steps:
-      - uses: actions/checkout@v6
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
-      - run: make demo STORE=rocksdb
-      - run: cargo check --locked --workspace --all-targets --all-features
 
   without-rocksdb:
     strategy:

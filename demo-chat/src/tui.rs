@@ -52,7 +52,7 @@ use crate::wish::WISHES_MAX;
 
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout of a message that was proposed just before an outage. It is the longest timeout that a node accepts.
-const SEND_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+const SEND_TIMEOUT: Duration = Duration::from_hours(24);
 /// How many columns of an unsent message are printed when the program ends.
 const MAX_UNSENT_WIDTH: usize = 200;
 

@@ -111,7 +111,6 @@ impl fmt::Debug for Signals {
 /// | 1 | The node or the program has failed, and a restart can help. That includes an address that the machine does not have yet, a host name that does not resolve yet, and a certificate that is not valid yet. |
 /// | 2 | The node cannot start, or the cluster refuses it. Correct the cause before a restart. |
 /// | 3 | The node was removed from the cluster. |
-#[must_use]
 pub fn exit_code(error: &(dyn Error + 'static)) -> ExitCode {
     use NodeFailure::{LostAcknowledged, OldCopy, Refused, Removed};
 

@@ -42,7 +42,7 @@ fn write_until_killed(dir: &Path) {
     let mut last = opened.recovered.last.index.0;
     let mut out = std::io::stdout();
 
-    for step in (opened.identity.starts << 32).. {
+    for step in (opened.identity.starts << 32)..u64::MAX {
         let mut batch = Batch::new();
         let mut cut = None;
         if pseudo_random(step).is_multiple_of(10) || term == 0 {

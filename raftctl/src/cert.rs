@@ -25,9 +25,9 @@ use crate::out::{Exit, Out};
 
 const CA_CERT: &str = "ca.pem";
 const CA_KEY: &str = "ca.key";
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 /// How far the start of a certificate's validity is backdated, to allow for clock skew between hosts.
-const SINCE: Duration = Duration::from_secs(60 * 60);
+const SINCE: Duration = Duration::from_hours(1);
 
 /// An output file already exists, and `--force` was not given.
 #[derive(Debug, thiserror::Error)]

@@ -55,7 +55,7 @@ fn a_ca_and_its_certificates_are_what_a_node_starts_with() {
         .not_after
         .duration_since(SystemTime::now())
         .unwrap();
-    let nine_days = Duration::from_secs(9 * 24 * 60 * 60);
+    let nine_days = Duration::from_hours(9 * 24);
     assert!(
         left <= nine_days && left > nine_days - Duration::from_secs(120),
         "{left:?}"

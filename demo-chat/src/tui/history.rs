@@ -321,10 +321,7 @@ fn kept(text: &str) -> String {
         .last();
     let cut = match grapheme_boundary {
         Some(at) if at > 0 => at,
-        _ => (0..=TEXT_LEN_MAX)
-            .rev()
-            .find(|at| text.is_char_boundary(*at))
-            .unwrap_or(0),
+        _ => text.floor_char_boundary(TEXT_LEN_MAX),
     };
 
     format!(

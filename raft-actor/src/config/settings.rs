@@ -30,7 +30,7 @@ use super::step::StepHook;
 use super::text;
 use super::{SnapshotPolicy, StartMode, Store, TICK};
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 /// The upper limit for settings that count entries. A larger value is certainly a mistake, such as a wrong unit.
 const MAX_ENTRIES_SETTING: u64 = 1 << 40;
 /// The upper limit for settings in bytes or bytes per second. A larger value is certainly a mistake.
@@ -139,7 +139,7 @@ settings! {
         labels: crate::message::labels::Labels = crate::message::labels::Labels::new(),
         steps: StepHook = StepHook::default(),
         /// For how long a node with a database keeps a full snapshot after its last use.
-        snapshot_pause: Duration = Duration::from_secs(5 * 60),
+        snapshot_pause: Duration = Duration::from_mins(5),
     }
 
     // Ranges refer to other settings through `config`. The required settings come first.
@@ -249,7 +249,7 @@ settings! {
             "every proposal must end at some time, and none can be committed in less than a millisecond";
     }
 
-    session_timeout: Duration = Duration::from_secs(60 * 60) => {
+    session_timeout: Duration = Duration::from_hours(1) => {
         flag: "TIME", text::parse_duration, default "1h";
         help: "The time after which the cluster removes an idle session";
         range: Time(Duration::from_secs(10), 30 * DAY),
@@ -401,7 +401,7 @@ settings! {
             "a node needs time to find a member and be admitted, and must give up at some time";
     }
 
-    pending_member_timeout: Duration = Duration::from_secs(10 * 60) => {
+    pending_member_timeout: Duration = Duration::from_mins(10) => {
         flag: "TIME", text::parse_duration, default "10min";
         help: "The time after which the leader removes an admitted node that has not connected";
         range: Time(Duration::from_secs(1), 30 * DAY),

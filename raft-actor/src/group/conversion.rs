@@ -19,7 +19,7 @@ use crate::ledger::CHECKSUMS_VERSION;
 use crate::monitoring::HealthWarning;
 
 /// A node warns when it has waited this long for its turn.
-const LONG_WAIT: Duration = Duration::from_secs(10 * 60);
+const LONG_WAIT: Duration = Duration::from_mins(10);
 
 /// This node's conversion. See the [module documentation](self).
 #[derive(Default)]

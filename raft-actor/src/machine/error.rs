@@ -55,10 +55,7 @@ impl ApplyError {
     #[must_use]
     pub fn new(reason: impl Into<String>) -> Self {
         let mut reason = reason.into();
-        if reason.len() > MAX_APPLY_ERROR_BYTES {
-            let end = (0..=MAX_APPLY_ERROR_BYTES).rfind(|at| reason.is_char_boundary(*at));
-            reason.truncate(end.unwrap_or(0));
-        }
+        reason.truncate(reason.floor_char_boundary(MAX_APPLY_ERROR_BYTES));
 
         Self {
             reason: reason.into(),

@@ -119,8 +119,7 @@ impl Fingerprint {
     }
 
     fn add_rows(&mut self, part: &str, rows: PartHash) {
-        let end = (0..=part.len().min(MAX_NAME_BYTES)).rfind(|end| part.is_char_boundary(*end));
-        let name = &part[..end.unwrap_or(0)];
+        let name = &part[..part.floor_char_boundary(MAX_NAME_BYTES)];
         match self.parts.get_mut(name) {
             Some(known) => known.add(rows),
             None => {

@@ -19,14 +19,12 @@ pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> +
 ///
 /// The function fails if the value cannot be encoded, or is nested more than 1,000 levels deep. By default, the node
 /// [checks](crate::SnapshotCheck::automatic) that the result can be decoded as `T`.
-#[must_use]
 pub fn write_snapshot<T: Serialize + DeserializeOwned>(value: &T) -> SnapshotWriter {
     write_encoded::<T>(|| EncodedState::new(value))
 }
 
 /// Like [`write_snapshot`], but encodes `value` on another thread, while further commands are applied. That shortens the
 /// pause for a persistent collection, such as those of the crate `imbl`, whose clone is cheap and never changes.
-#[must_use]
 pub fn write_snapshot_in_background<T>(value: T) -> SnapshotWriter
 where
     T: Serialize + DeserializeOwned + Send + 'static,

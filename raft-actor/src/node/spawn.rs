@@ -397,7 +397,7 @@ mod tests {
 
     #[test]
     fn only_a_start_with_another_margin_releases_the_reserve() {
-        const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+        const DAY: Duration = Duration::from_hours(24);
         let dir = tempfile::tempdir().unwrap();
         let first = Config::without_id()
             .data_dir(dir.path())

@@ -747,7 +747,7 @@ fn node_ended<T>() -> Result<T, MembershipError> {
 fn to_clock_reading(base: Instant, now: Duration) -> Now {
     Now {
         instant: base + now,
-        since_boot: now + Duration::from_secs(3600),
+        since_boot: now + Duration::from_hours(1),
         unix_time_ms: START_UNIX_TIME_MS,
     }
 }

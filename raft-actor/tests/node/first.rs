@@ -61,8 +61,7 @@ impl ExampleProcess {
 
 /// Returns the path of the example's executable, which Cargo builds together with the tests.
 fn example_path() -> PathBuf {
-    let tests = std::env::current_exe().unwrap();
-    let folder = tests.parent().and_then(Path::parent).unwrap();
+    let folder = test_support::programs_dir();
     let program = folder.join(format!("examples/first{}", std::env::consts::EXE_SUFFIX));
     assert!(
         program.exists(),

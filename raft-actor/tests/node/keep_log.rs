@@ -80,7 +80,7 @@ async fn an_age_that_does_not_fit_is_cut_with_a_warning() {
     let cluster = start(|config| {
         config
             .snapshots(with_margin(1))
-            .keep_log(Duration::from_secs(3600))
+            .keep_log(Duration::from_hours(1))
             .snapshot_margin_bytes(3 << 20)
     });
     write(&cluster[1], 30, 256 << 10).await;

@@ -221,7 +221,7 @@ async fn a_node_that_is_emptied_during_the_founding_returns() {
 #[actix::test]
 async fn a_node_that_is_emptied_before_the_first_election_returns() {
     let mut hosts = sorted_hosts::<3>();
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     let slow = |host| listed(host, &hosts).election_timeout(hour, 2 * hour);
     let nodes = start_all(hosts.iter().map(slow)).await;
     assert_eq!(nodes[1].status().await.cluster, None);

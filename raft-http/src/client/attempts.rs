@@ -27,7 +27,7 @@ pub(super) const MAX_RESPONSE_BYTES: usize = 256 << 20;
 const PAUSE: Duration = Duration::from_millis(50);
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 /// Longer timeouts could overflow an `Instant`.
-const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+const MAX_TIMEOUT: Duration = Duration::from_hours(365 * 24);
 
 pub(super) struct Request {
     method: Method,

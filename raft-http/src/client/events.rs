@@ -30,14 +30,12 @@ impl Client {
     /// repeat, however long that takes. It ends with an error only if another attempt cannot help: for example if the
     /// nodes no longer have the entries ([`Code::Compacted`]), the position belongs to another cluster, or the token is
     /// refused.
-    #[must_use]
     pub fn events(&self, after: &str) -> BoxStream<'static, Result<LogEvent, ClientError>> {
         self.follow(after, false)
     }
 
     /// Like [`events`](Self::events), but also returns the commands that the state machine has
     /// [refused](LogEntry::refused).
-    #[must_use]
     pub fn events_with_refused(
         &self,
         after: &str,

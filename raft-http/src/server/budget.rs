@@ -87,7 +87,7 @@ impl StreamBudget {
         let subtract = |left: usize| left.checked_sub(part.len());
         if self
             .uncounted
-            .fetch_update(Relaxed, Relaxed, subtract)
+            .try_update(Relaxed, Relaxed, subtract)
             .is_ok()
         {
             return Some(part.into());

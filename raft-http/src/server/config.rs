@@ -106,7 +106,7 @@ impl HttpConfig {
     /// connection has an unknown outcome.
     #[must_use]
     pub fn keep_alive(mut self, time: Duration) -> Self {
-        self.keep_alive = time.clamp(Duration::from_secs(1), Duration::from_secs(24 * 60 * 60));
+        self.keep_alive = time.clamp(Duration::from_secs(1), Duration::from_hours(24));
         self
     }
 

@@ -22,7 +22,7 @@ pub(crate) struct QueryResult {
 
 /// Turns JSON into one line. A [`Json`](super::Json) can contain line breaks, which are only white space.
 pub(crate) fn into_line(mut json: Vec<u8>) -> Vec<u8> {
-    for line_break in [b'\n', b'\r'] {
+    for line_break in *b"\n\r" {
         // Searching is much faster than filtering.
         if json.contains(&line_break) {
             json.retain(|byte| *byte != line_break);

@@ -120,7 +120,7 @@ fn a_program_that_is_too_old_to_run_its_startup_code_says_so() {
     });
 
     runtime.block_on(raft.shutdown()).unwrap();
-    older.join().unwrap();
+    let _exit_code = older.join().unwrap();
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use humantime::format_rfc3339_seconds;
 
 /// The longest time before its expiry for which a certificate causes a health warning.
-const MAX_WARNING_PERIOD: Duration = Duration::from_secs(14 * 24 * 60 * 60);
+const MAX_WARNING_PERIOD: Duration = Duration::from_hours(14 * 24);
 
 /// What a node uses a certificate for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -20,9 +20,9 @@ use crate::util::unpoisoned;
 
 /// How often the TLS files are checked for changes.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(3);
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 /// A warning is logged daily once the certificate expires within this period.
-const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+const EXPIRY_WARNING_PERIOD: Duration = Duration::from_hours(30 * 24);
 
 /// The results of the periodic checks of the TLS files.
 #[derive(Debug, Default)]

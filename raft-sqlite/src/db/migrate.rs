@@ -12,7 +12,7 @@ use crate::{Application, Error, Migration, math, schema_check};
 
 /// How long [`Db::migrate`] waits. This is long enough for the other nodes to start, and for a migration that works up
 /// to its limits.
-const MIGRATION_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+const MIGRATION_TIMEOUT: Duration = Duration::from_mins(30);
 /// A migration that needs a version switch waits for it for half a minute.
 const SWITCH_CHECKS: u32 = 300;
 const SWITCH_CHECK_INTERVAL: Duration = Duration::from_millis(100);

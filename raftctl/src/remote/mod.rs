@@ -34,7 +34,7 @@ use crate::text;
 /// The timeout for a change, which is longer than a node needs for any change. Adding a member can take a minute.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The timeout for a snapshot or a backup. Writing a large state takes a long time.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// What to do with a running cluster. `members`, `snapshot` and `backup` also have a form for data folders.
 pub(crate) enum Task {

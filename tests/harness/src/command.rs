@@ -204,7 +204,6 @@ enum Command {
 }
 
 /// Parses the command-line arguments, and runs the subcommand.
-#[must_use]
 pub fn main() -> ExitCode {
     match run_subcommand(Arguments::parse().command) {
         Ok(true) => ExitCode::SUCCESS,

@@ -6,31 +6,26 @@ use std::sync::OnceLock;
 use std::{env, fs};
 
 use anyhow::{Context as _, Result, ensure};
-
-/// The folder that contains the programs of the current build profile.
-pub fn programs_dir() -> Result<PathBuf> {
-    let this = env::current_exe().context("locate this program")?;
-    // Test binaries are in the subfolder `deps`.
-    let folder = this.ancestors().skip(1).find(|at| !at.ends_with("deps"));
-    Ok(folder.context("this program has no folder")?.to_path_buf())
-}
+use test_support::programs_dir;
 
 /// The path of the harness, whose subcommands also run the replicas and the processes of the crash tests.
-pub fn harness_path() -> Result<PathBuf> {
-    Ok(programs_dir()?.join("harness"))
+#[must_use]
+pub fn harness_path() -> PathBuf {
+    programs_dir().join("harness")
 }
 
 /// Cargo's target folder.
-pub fn cargo_target_dir() -> Result<PathBuf> {
-    let folder = programs_dir()?;
-    Ok(folder.parent().unwrap_or(&folder).to_path_buf())
+#[must_use]
+pub fn cargo_target_dir() -> PathBuf {
+    let folder = programs_dir();
+    folder.parent().unwrap_or(&folder).to_path_buf()
 }
 
 /// The path of demo-chat: the value of `DEMO_CHAT`, or else the program next to the harness.
 pub fn demo_chat_path() -> Result<PathBuf> {
     let program = match env::var_os("DEMO_CHAT") {
         Some(path) => PathBuf::from(path),
-        None => programs_dir()?.join("demo-chat"),
+        None => programs_dir().join("demo-chat"),
     };
     ensure!(
         program.is_file(),
@@ -53,7 +48,7 @@ pub fn built_demo_chat() -> Result<PathBuf> {
 }
 
 fn build_workspace() -> Result<()> {
-    let folder = programs_dir()?;
+    let folder = programs_dir();
     let profile = match folder.file_name().and_then(|name| name.to_str()) {
         Some("debug") | None => "dev",
         Some(other) => other,
@@ -69,7 +64,7 @@ fn build_workspace() -> Result<()> {
         .args(["build", "--bins", "--profile", profile])
         .args(selection.split(' '))
         .arg("--target-dir")
-        .arg(cargo_target_dir()?)
+        .arg(cargo_target_dir())
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .output()
         .context("cargo build --workspace --bins")?;

@@ -78,7 +78,7 @@ pub(crate) fn run(
 impl Report {
     fn new(name: &str, is_quick: bool, seed: u64) -> Result<Self> {
         let (area, part) = name.split_once(' ').unwrap_or((name, ""));
-        let folder = programs::cargo_target_dir()?.join("harness");
+        let folder = programs::cargo_target_dir().join("harness");
         let own = format!("{}-", name.replace(' ', "-"));
         for old in fs::read_dir(&folder).into_iter().flatten().flatten() {
             let old_name = old.file_name().into_string().unwrap_or_default();
@@ -239,7 +239,7 @@ impl Report {
         }
         self.print_new_measurements();
         let file = format!("{}.txt", self.title.replace(' ', "-"));
-        write_measurements(&file, self.metrics.text(), &programs::cargo_target_dir()?)?;
+        write_measurements(&file, self.metrics.text(), &programs::cargo_target_dir())?;
         let verdict = self.metrics.overall_result();
         if verdict == Outcome::Ok {
             let _ = fs::remove_dir_all(&self.dir);

@@ -56,7 +56,7 @@ fn assert_nodes_exit_after(signal: Signal) {
         assert!(exited.is_some(), "node process {node} outlived the harness");
     }
 
-    let folder = cargo_target_dir().unwrap().join("harness");
+    let folder = cargo_target_dir().join("harness");
     // Another harness may have removed the folder already.
     let _ = fs::remove_dir_all(folder.join(format!("kill-{}", harness.id())));
 }

@@ -25,10 +25,7 @@ impl NodeLocations {
     fn new(name: &str, count: usize) -> Self {
         crate::concurrency::wait_for_turn();
         let name = format!("{name}-{}", std::process::id());
-        let folder = programs::cargo_target_dir()
-            .unwrap()
-            .join("harness")
-            .join(name);
+        let folder = programs::cargo_target_dir().join("harness").join(name);
         std::fs::create_dir_all(&folder).unwrap();
         let ports = free_ports(count).unwrap();
         Self { folder, ports }
@@ -368,7 +365,7 @@ fn a_node_without_a_majority_logs_the_missing_voters_and_a_recovery_command() {
     first.wait_exit(TIMEOUT).unwrap();
 
     // Run the recovery command exactly as logged. Without `--yes`, the command only explains the consequences.
-    let programs = programs::programs_dir().unwrap();
+    let programs = test_support::programs_dir();
     let path =
         std::env::join_paths([programs.as_path(), "/usr/bin".as_ref(), "/bin".as_ref()]).unwrap();
     for (more, code) in [("", 2), (" --yes", 0)] {

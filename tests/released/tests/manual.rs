@@ -20,8 +20,7 @@ struct Program {
 impl Program {
     /// Starts the program `name` in `folder`, with the arguments that `prepare` adds.
     fn start(name: &str, folder: &Path, prepare: impl FnOnce(&mut Command)) -> Self {
-        let tests = std::env::current_exe().unwrap();
-        let examples = tests.ancestors().nth(2).unwrap().join("examples");
+        let examples = test_support::programs_dir().join("examples");
         let path = examples.join(format!("manual-{name}"));
         assert!(path.exists(), "run these tests with make released-tests");
 

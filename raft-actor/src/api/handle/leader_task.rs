@@ -43,18 +43,7 @@ impl<E: Display> TaskResult for Result<(), E> {
     }
 }
 
-/// Names the type `!`, which an endless loop has. Stable Rust accepts it only as the result of a function.
-pub trait Returns {
-    /// The function's result.
-    type Output;
-}
-
-impl<T> Returns for fn() -> T {
-    type Output = T;
-}
-
-#[doc(hidden)]
-impl TaskResult for <fn() -> ! as Returns>::Output {
+impl TaskResult for ! {
     fn into_error(self) -> Option<String> {
         self
     }

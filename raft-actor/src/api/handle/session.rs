@@ -20,7 +20,7 @@ use crate::sessions::{Cancellation, ProposalId, SessionId};
 use crate::{Committed, Propose, ProposeError, StateMachine};
 
 /// The maximum timeout of a proposal. It is the same limit as in [`Propose::timeout`].
-const MAX_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+const MAX_PROPOSAL_TIMEOUT: Duration = Duration::from_hours(24);
 
 /// A client's session, in which each proposal has a sequence number. However often a proposal is sent, it is applied
 /// only once, even if the client restarts in between. [`Raft::open_session`] opens a session.

@@ -21,14 +21,14 @@ fn setting_out_of_range(config: &Config) -> Option<&'static str> {
 }
 
 const MILLISECOND: Duration = Duration::from_millis(1);
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 const NANOSECOND: Duration = Duration::from_nanos(1);
 
 #[test]
 fn the_defaults_are_safe_for_production() {
     let config = valid_config();
     assert_eq!(setting_out_of_range(&config), None);
-    assert_eq!(config.session_timeout, Duration::from_secs(3600));
+    assert_eq!(config.session_timeout, Duration::from_hours(1));
     assert_eq!(
         config.snapshots,
         SnapshotPolicy {

@@ -12,7 +12,7 @@ use crate::shared::message::FromDelivery;
 /// How often the disk space is measured while the database has no checksums.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after a failed conversion. Each attempt takes the node out of service.
-const RETRY_DELAY: Duration = Duration::from_secs(60 * 60);
+const RETRY_DELAY: Duration = Duration::from_hours(1);
 
 /// What the applier knows about the conversion of the current database.
 #[derive(Default)]

@@ -17,7 +17,7 @@ const MAX_WAIT_FOR_STATUS: Duration = STATUS_INTERVAL.saturating_mul(2);
 const MAX_WAIT_FOR_MARKER: Duration = Duration::from_secs(10);
 /// How long a comparison waits for a fingerprint. Without a limit, a fingerprint that never finishes would prevent all
 /// further comparisons.
-const MAX_WAIT_FOR_FINGERPRINT: Duration = Duration::from_secs(24 * 60 * 60);
+const MAX_WAIT_FOR_FINGERPRINT: Duration = Duration::from_hours(24);
 /// The shortest pause before a difference is checked again.
 const MIN_RECHECK_PAUSE: Duration = Duration::from_secs(5);
 

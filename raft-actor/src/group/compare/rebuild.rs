@@ -29,7 +29,7 @@ use crate::shared::message::{SetAside, SetAsideError};
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 /// After a snapshot could not be used, a node refuses snapshots for a while, because each attempt writes the whole state.
 /// The pause begins at [`RETRY_DELAY`], and doubles up to this limit.
-const MAX_FAILURE_PAUSE: Duration = Duration::from_secs(10 * 60);
+const MAX_FAILURE_PAUSE: Duration = Duration::from_mins(10);
 
 #[derive(Default)]
 pub(super) struct Rebuild {

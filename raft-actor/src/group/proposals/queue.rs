@@ -26,10 +26,10 @@ use crate::shared::stop_failures::StopFailures;
 use crate::{Committed, NodeFailure, OpenSession, Propose, ProposeError, metrics};
 
 /// The longest time that a proposal may wait for its outcome.
-pub(crate) const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+pub(crate) const MAX_TIMEOUT: Duration = Duration::from_hours(24);
 /// The shortest idle timeout that a session can have.
 const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
-const MAX_SESSION_TIMEOUT: Duration = Duration::from_secs(366 * 24 * 60 * 60);
+const MAX_SESSION_TIMEOUT: Duration = Duration::from_hours(366 * 24);
 
 /// Notifies the node that the proposal queue has reached the requested length. At most one of these messages is in the
 /// node's mailbox.

@@ -34,9 +34,9 @@ const MEASURING_ERROR_MS: u64 = 500;
 /// The pause after a first transfer. It doubles with each further transfer, because an election or an operator
 /// can return the leadership to this node at once.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
-const MAX_PAUSE: Duration = Duration::from_secs(10 * 60);
+const MAX_PAUSE: Duration = Duration::from_mins(10);
 /// After this time without a transfer, the next one counts as the first.
-const BACKOFF_EXPIRY: Duration = Duration::from_secs(20 * 60);
+const BACKOFF_EXPIRY: Duration = Duration::from_mins(20);
 /// The pause after a transfer that has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 

@@ -24,7 +24,7 @@ const MIN_MARGIN_BYTES: u64 = 64 * MIB;
 /// With a database, the default limit is this many times as high. For lagging followers, a leader also keeps up to
 /// this many times the usual limit, or up to three times the size of the snapshot.
 const MAX_MARGIN_FACTOR: u64 = 16;
-const DEFAULT_KEEP_LOG: Duration = Duration::from_secs(2 * 24 * 60 * 60);
+const DEFAULT_KEEP_LOG: Duration = Duration::from_hours(2 * 24);
 
 impl Config {
     /// Describes the settings that decide the size of the margin.

@@ -44,7 +44,7 @@ use crate::shared::message::NewLogStart;
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The maximum delay before a failed snapshot is retried. The delay is long because each attempt writes the whole
 /// state, and may also read it back.
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
+const MAX_RETRY_DELAY: Duration = Duration::from_mins(10);
 
 /// After a snapshot of more than this size, the next one waits until the log has grown by that snapshot's size.
 const LARGE_SNAPSHOT_BYTES: u64 = 16 * MIB;

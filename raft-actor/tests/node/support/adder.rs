@@ -135,7 +135,7 @@ impl StateMachine for Adder {
         self.state.ledger = ledger.to_vec();
         if let Some(left) = &self.writes_left
             && left
-                .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
+                .try_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
                     left.checked_sub(1)
                 })
                 .is_err()

@@ -40,7 +40,7 @@ pub(crate) use test_support::{TIMEOUT as LIMIT, copy_folder, free_address, remov
 /// needs several percent of a core in a debug build.
 pub(crate) const STEADY: Duration = Duration::from_secs(2);
 /// An election timeout that expires in no test.
-pub(crate) const NEVER: Duration = Duration::from_secs(3600);
+pub(crate) const NEVER: Duration = Duration::from_hours(1);
 
 /// Takes snapshots only on request, and keeps no log entries behind them.
 pub(crate) const MANUAL_SNAPSHOTS: SnapshotPolicy = SnapshotPolicy {

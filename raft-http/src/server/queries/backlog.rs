@@ -24,7 +24,7 @@ impl Backlog {
     /// Counts an answer of this size, unless it does not fit.
     pub(super) fn try_add(&self, bytes: usize) -> bool {
         let add = |waiting| fits(waiting, bytes).then_some(waiting + bytes);
-        self.bytes.fetch_update(SeqCst, SeqCst, add).is_ok()
+        self.bytes.try_update(SeqCst, SeqCst, add).is_ok()
     }
 
     pub(super) fn remove(&self, bytes: usize) {

@@ -30,7 +30,6 @@ const CANNOT_START: u8 = 2;
 ///     raft_http::exit_code(error.as_ref())
 /// }
 /// ```
-#[must_use]
 pub fn exit_code(error: &(dyn Error + 'static)) -> ExitCode {
     let mut causes = std::iter::successors(Some(error), |&cause| cause.source());
     let Some(serve_error) = causes.find_map(|cause| cause.downcast_ref::<ServeError>()) else {

@@ -157,7 +157,7 @@ fn the_lifetime_of_the_certificate_that_expires_first_decides_about_a_renewal() 
 #[cfg(unix)]
 #[test]
 fn the_expiry_is_logged_daily_in_the_last_30_days() {
-    const HOUR: Duration = Duration::from_secs(60 * 60);
+    const HOUR: Duration = Duration::from_hours(1);
     let pki = Pki::new();
     let issue = |days: i64| {
         let wanted = CertificateSpec {

@@ -71,7 +71,7 @@ impl Cluster {
     pub fn temporary(demo_chat: &Path, name: &str, count: usize) -> Result<Self> {
         static NEXT_CLUSTER_NUMBER: AtomicU64 = AtomicU64::new(0);
         let number = NEXT_CLUSTER_NUMBER.fetch_add(1, Ordering::Relaxed);
-        let runs = programs::cargo_target_dir()?.join("harness");
+        let runs = programs::cargo_target_dir().join("harness");
         let folder = runs.join(format!("{name}-{}-{number}", std::process::id()));
         create_empty_folder(&folder)?;
         let mut cluster = Self::new(demo_chat, &folder, &free_ports(count)?)?;

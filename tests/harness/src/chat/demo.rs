@@ -50,7 +50,7 @@ pub(crate) fn run_demo(port: u16, data: Option<PathBuf>) -> Result<bool> {
             folder
         }
         None => {
-            let folder = programs::cargo_target_dir()?.join("demo").join("script");
+            let folder = programs::cargo_target_dir().join("demo").join("script");
             create_empty_folder(&folder)?;
             folder
         }

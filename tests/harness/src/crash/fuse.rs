@@ -10,14 +10,14 @@ use std::ffi::OsStr;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
 use fuser::{
-    BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem,
-    FopenFlags, Generation, INodeNo, LockOwner, MountOption, OpenFlags, RenameFlags, ReplyAttr,
+    BackgroundSession, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
+    Generation, INodeNo, LockOwner, Mode, MountOption, OpenFlags, Owner, RenameFlags, ReplyAttr,
     ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyStatfs, ReplyWrite,
-    Request, TimeOrNow, WriteFlags,
+    Request, SecurityContext, SetAttr, WriteFlags,
 };
 use processes::lock;
 
@@ -169,25 +169,16 @@ impl Filesystem for FuseDisk {
         &self,
         _: &Request,
         number: INodeNo,
-        mode: Option<u32>,
-        _: Option<u32>,
-        _: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        _: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: SetAttr,
         _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
+        _: bool,
         reply: ReplyAttr,
     ) {
         let answer = self.inode_attributes(|disk| {
-            if let Some(mode) = mode {
-                disk.set_mode(number.0, (mode & 0o7777) as u16)?;
+            if let Some(mode) = changes.mode {
+                disk.set_mode(number.0, mode.bits())?;
             }
-            if let Some(size) = size {
+            if let Some(size) = changes.size {
                 disk.resize(number.0, size)?;
             }
             Ok(number.0)
@@ -203,11 +194,13 @@ impl Filesystem for FuseDisk {
         _: &Request,
         parent: INodeNo,
         of: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let mode = (mode & !umask & 0o7777) as u16;
+        let mode = mode.difference(umask).bits();
         let answer =
             self.inode_attributes(|disk| disk.create(parent.0, name_as_str(of)?, true, mode));
         reply_entry(reply, answer);
@@ -218,12 +211,15 @@ impl Filesystem for FuseDisk {
         _: &Request,
         parent: INodeNo,
         of: &OsStr,
-        mode: u32,
-        umask: u32,
-        _: i32,
+        mode: Mode,
+        umask: Mode,
+        _: OpenFlags,
+        _: bool,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
-        let mode = (mode & !umask & 0o7777) as u16;
+        let mode = mode.difference(umask).bits();
         let answer =
             self.inode_attributes(|disk| disk.create(parent.0, name_as_str(of)?, false, mode));
         match answer {
@@ -267,6 +263,7 @@ impl Filesystem for FuseDisk {
         new_parent: INodeNo,
         new: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         if !flags.is_empty() {

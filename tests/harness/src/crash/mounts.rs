@@ -102,7 +102,7 @@ pub fn unmount_after_parent_exit(folder: &Path) {
 pub fn start_unmounter(folder: &Path) -> Result<CleanupProcess> {
     let folder = fs::canonicalize(folder).with_context(|| format!("find {}", folder.display()))?;
     unmount_all_below(&folder);
-    let mut command = Command::new(programs::harness_path()?);
+    let mut command = Command::new(programs::harness_path());
     command.arg("sweep").arg(folder);
     CleanupProcess::start(command)
 }

@@ -89,7 +89,7 @@ impl Store {
 
     /// Builds a harness command that opens `dir`. If `wrapper` is not empty, that program runs the command.
     pub fn command(self, wrapper: &[String], subcommand: &str, dir: &Path) -> Result<Command> {
-        let mut command = self.with_file_limit(wrapper, &programs::harness_path()?);
+        let mut command = self.with_file_limit(wrapper, &programs::harness_path());
         command.arg(subcommand).arg(dir);
         command.arg(format!("--store={}", self.kind));
         let size = self.segment_bytes;
@@ -99,7 +99,7 @@ impl Store {
 
     /// Runs `raftctl` and waits for it to exit.
     pub fn run_raftctl(self, subcommand: &[&str], dirs: &[&Path]) -> Result<ProcessOutput> {
-        let mut command = self.with_file_limit(&[], &programs::programs_dir()?.join("raftctl"));
+        let mut command = self.with_file_limit(&[], &test_support::programs_dir().join("raftctl"));
         command.args(subcommand).args(dirs);
         run("raftctl", command, TIMEOUT)
     }

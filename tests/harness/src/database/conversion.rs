@@ -25,7 +25,7 @@ const MIB: u64 = 1 << 20;
 const DISK_BYTES: u64 = 512 * MIB;
 /// Two such rows fill a page exactly, so a copy with checksums is twice as large as its original.
 const ROW_BYTES: u64 = 2034;
-const CONVERSION_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+const CONVERSION_TIMEOUT: Duration = Duration::from_mins(30);
 
 fn add_rows(replicas: &Replicas, slot: &Slot, count: u64, bytes: u64) -> Result<()> {
     let create = "CREATE TABLE IF NOT EXISTS old (id INTEGER PRIMARY KEY, value BLOB)";

@@ -13,7 +13,6 @@ use raft_http::wire::Comparison;
 
 use super::tables::{self, database_file, sqlite3};
 use super::{RESTORED, count_in_log, wait_compacted};
-use crate::programs;
 use crate::random::Random;
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::comparisons::{SET_ASIDE, states_set_aside, trust, wait_rebuilt};
@@ -215,7 +214,7 @@ fn check_outcome(replicas: &Replicas, edited: &[Arc<Slot>]) -> Result<()> {
 
 /// Runs `raftctl` for all running nodes. Checks its exit code, and that its output contains `text`.
 fn raftctl(replicas: &Replicas, args: &str, code: i32, text: &str) -> Result<String> {
-    let mut raftctl = command(programs::programs_dir()?.join("raftctl"));
+    let mut raftctl = command(test_support::programs_dir().join("raftctl"));
     raftctl.args(args.split(' '));
     for slot in replicas.running() {
         let log = slot.read_log();

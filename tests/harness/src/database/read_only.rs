@@ -58,7 +58,7 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
     fs::create_dir(&root)?;
     let libraries = folder.join("libraries");
     fs::create_dir(&libraries)?;
-    programs::copy_private_libraries(&programs::harness_path()?, &libraries)?;
+    programs::copy_private_libraries(&programs::harness_path(), &libraries)?;
     for slot in replicas.ids().map(|id| replicas.replica(id)) {
         fs::create_dir(&slot.data_dir)?;
         let shell = [

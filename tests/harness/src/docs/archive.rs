@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 const INSTALL_DOC: &str = include_str!("../../../../docs/install.md");
@@ -21,12 +21,6 @@ fn find_code_block<'a>(language: &str, word: &str) -> &'a str {
     body.unwrap_or_else(|| panic!("the page has no {language} with {word}"))
 }
 
-/// Cargo's target folder, which contains this test's executable.
-fn cargo_target_dir() -> PathBuf {
-    let test = std::env::current_exe().unwrap();
-    test.ancestors().nth(3).unwrap().to_path_buf()
-}
-
 /// Runs `script` in `folder` and returns its output. As in a new terminal, the variables that other commands in
 /// docs/install.md export are not set.
 fn run_script(folder: &Path, script: &str) -> String {
@@ -35,7 +29,7 @@ fn run_script(folder: &Path, script: &str) -> String {
         .current_dir(folder)
         .env("PWD", folder)
         // Reuse the dependencies that are already built.
-        .env("CARGO_TARGET_DIR", cargo_target_dir())
+        .env("CARGO_TARGET_DIR", crate::programs::cargo_target_dir())
         .env_remove("ROCKSDB_LIB_DIR")
         .env_remove("ROCKSDB_STATIC")
         // These variables are inherited from the `make` that runs this test.

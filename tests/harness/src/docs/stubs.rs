@@ -48,7 +48,7 @@ impl Repository {
         let makefile_text = fs::read_to_string(root.join("Makefile")).context("the Makefile")?;
         Ok(Self {
             root,
-            programs_dir: programs::programs_dir()?,
+            programs_dir: test_support::programs_dir(),
             makefile_text,
         })
     }
@@ -127,7 +127,7 @@ impl Repository {
         fs::create_dir_all(folder)?;
         for name in ["make", "cargo"] {
             let file = folder.join(name);
-            let this = programs::harness_path()?;
+            let this = programs::harness_path();
             let script = format!(
                 "#!/bin/sh\nexec '{}' stand-in {name} \"$@\"\n",
                 this.display()

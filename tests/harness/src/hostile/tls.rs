@@ -29,7 +29,7 @@ use crate::replicas::cluster::{Network, Replicas};
 use crate::replicas::load::with_load;
 use crate::report::Report;
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 
 /// A certificate authority: its own certificate as PEM, and its signing key.
 struct CertAuthority {

@@ -142,11 +142,11 @@ impl Cluster {
                     format!("node --id={id} --peers={}", peers.join(",")),
                 ),
                 Program::Documents => (
-                    programs::programs_dir()?.join("documents"),
+                    test_support::programs_dir().join("documents"),
                     format!("--id={id} --peers={}", peers.join(",")),
                 ),
                 Program::Kv => (
-                    programs::programs_dir()?.join("kv"),
+                    test_support::programs_dir().join("kv"),
                     format!("--at={address} --cluster-start={}", addresses.join(",")),
                 ),
             };

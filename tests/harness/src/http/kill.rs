@@ -69,7 +69,7 @@ impl Client {
         let mut client = if matches!(self.role, Role::PythonWriter | Role::PythonPages) {
             python::script("python_client.py")
         } else {
-            let mut harness = command(programs::harness_path()?);
+            let mut harness = command(programs::harness_path());
             harness.arg("http-client");
             harness
         };

@@ -16,7 +16,6 @@ use test_support::http::{call, get};
 use super::cluster::{Cluster, Program};
 use super::eventually;
 use super::tools::{start_nginx, start_proxy};
-use crate::programs;
 use crate::report::{Report, create_empty_folder};
 
 /// A name, the files that the check needs in the folder of the tools, and the check.
@@ -257,7 +256,7 @@ fn connect_with_tls_1_2(setup: &Setup) -> Result<()> {
         "cert ca --out .",
         "cert node --ca . --id 1 --host 127.0.0.1 --out .",
     ] {
-        let raftctl = command(programs::programs_dir()?.join("raftctl"));
+        let raftctl = command(test_support::programs_dir().join("raftctl"));
         let args: Vec<_> = line.split(' ').collect();
         setup.run(raftctl, &args)?;
     }

@@ -14,7 +14,6 @@ use test_support::http::{call, get, send};
 
 use super::cluster::{Cluster, Node, Program};
 use super::{TIMEOUT, add_duration, eventually};
-use crate::programs;
 use crate::report::Report;
 use crate::workers::WorkerThreads;
 
@@ -58,7 +57,7 @@ fn status(node: &Node, path: &str) -> Result<u16> {
 }
 
 fn raftctl(node: &Node, arguments: &[&str]) -> Result<Command> {
-    let mut raftctl = command(programs::programs_dir()?.join("raftctl"));
+    let mut raftctl = command(test_support::programs_dir().join("raftctl"));
     raftctl
         .arg(format!("--node=http://127.0.0.1:{}", node.port))
         .args(arguments);

@@ -9,7 +9,6 @@ use processes::command;
 
 use super::TIMEOUT;
 use super::cluster::{Cluster, Program};
-use crate::programs;
 use crate::report::{Report, create_empty_folder};
 
 const TOKEN: &str = "token-of-the-python-checks";
@@ -30,7 +29,7 @@ pub(super) fn check_client(report: &mut Report) -> Result<()> {
     let folder = report.dir().join("python-checks");
     create_empty_folder(&folder)?;
     for arguments in ["ca", "node --ca . --id 1 --host 127.0.0.1"] {
-        let mut raftctl = command(programs::programs_dir()?.join("raftctl"));
+        let mut raftctl = command(test_support::programs_dir().join("raftctl"));
         raftctl.current_dir(&folder).arg("cert");
         raftctl.args(arguments.split(' ')).args(["--out", "."]);
         let ended = processes::run("raftctl", raftctl, TIMEOUT)?;

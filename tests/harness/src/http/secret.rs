@@ -21,9 +21,9 @@ use test_support::http::send_on;
 
 use super::cluster::Program;
 use super::eventually;
-use crate::programs::programs_dir;
 use crate::report::{self, Report, RunOptions};
 use crate::workers::WorkerThreads;
+use test_support::programs_dir;
 
 const LISTED: [u8; 3] = [1, 2, 3];
 /// The host of a node that joins without being listed.
@@ -223,7 +223,7 @@ impl<'a> Cluster<'a> {
         let mut command = command("ip");
         command
             .args(Hosts::netns_exec_args(host))
-            .arg(programs_dir()?.join("kv"))
+            .arg(programs_dir().join("kv"))
             .arg(format!("--cluster-secret-file={host}.secret"))
             .arg(format!("--at={}", self.raft_address(host)))
             .arg(format!("--cluster-start={}", list.join(",")))
@@ -324,7 +324,7 @@ impl<'a> Cluster<'a> {
 }
 
 fn run_raftctl(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
-    let mut raftctl = command(programs_dir()?.join("raftctl"));
+    let mut raftctl = command(programs_dir().join("raftctl"));
     raftctl.args(arguments).current_dir(&cluster.folder);
 
     let output = processes::run("raftctl", raftctl, TIMEOUT)?;

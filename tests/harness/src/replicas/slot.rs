@@ -96,7 +96,7 @@ impl Slot {
     fn build_command(&self) -> Result<Command> {
         let program = match lock(&self.released_harness).clone() {
             Some(program) => program,
-            None => programs::harness_path()?,
+            None => programs::harness_path(),
         };
         let mut line = lock(&self.launcher).clone();
         if let Some(host) = self.namespace_number {

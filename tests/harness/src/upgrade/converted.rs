@@ -11,7 +11,6 @@ use test_support::{TIMEOUT, free_ports, wait_for};
 
 use super::Setup;
 use crate::builds::Build;
-use crate::programs;
 use crate::report::Report;
 
 /// Frequent snapshots, and timeouts that are long enough for a busy machine.
@@ -64,7 +63,7 @@ impl Node {
     ) -> Result<Self> {
         let program = match build {
             Build::Released => setup.builds.released("locks"),
-            Build::Current => programs::programs_dir()?.join("locks"),
+            Build::Current => test_support::programs_dir().join("locks"),
         };
         let name = format!("node{}", position + 1);
         let output = Capture::in_memory()?;

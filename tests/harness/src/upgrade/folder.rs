@@ -15,7 +15,6 @@ use super::state::RecordedProposal;
 use super::versions::StartVersion;
 use super::{Setup, versions};
 use crate::builds::Build;
-use crate::programs;
 use crate::replicas::client::{Session, propose};
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::machine::Command;
@@ -104,7 +103,7 @@ fn write_state<'a>(
 /// Replaces the folder `dir` with a copy that the current raftctl has converted to the store `to`.
 fn convert_folder(dir: &Path, to: StoreKind) -> Result<()> {
     let new = dir.with_extension("new");
-    let mut raftctl = command(programs::programs_dir()?.join("raftctl"));
+    let mut raftctl = command(test_support::programs_dir().join("raftctl"));
     raftctl.arg("convert").args([dir, &new]).arg("--yes");
     let ended = processes::run("raftctl", raftctl, WAIT_TIMEOUT)?;
     ensure!(ended.status.success(), "convert to {to}: {ended:?}");

@@ -22,7 +22,7 @@ struct ChatTerminal {
 
 impl ChatTerminal {
     fn start(name: &str) -> Self {
-        let folder = programs::cargo_target_dir().unwrap().join("harness");
+        let folder = programs::cargo_target_dir().join("harness");
         let data = folder.join(format!("{name}-{}", std::process::id()));
         let address = test_support::free_address();
         let chat = format!(

@@ -12,7 +12,7 @@ use crate::metrics::{Gauge, Registry};
 use crate::monitoring::HealthWarning;
 
 /// How often the log line is repeated while the replicas' digests still differ.
-const REMINDER_INTERVAL: Duration = Duration::from_secs(60 * 60);
+const REMINDER_INTERVAL: Duration = Duration::from_hours(1);
 /// How long to wait for missing digests that could still form a majority. Voters that have not reported by then count
 /// as offline.
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -31,7 +31,7 @@ const LEADER: NodeId = NodeId(2);
 const TERM: Term = Term(1);
 const OTHER_NODE: NodeId = NodeId(3);
 /// A duration that is longer than any timeout or retry delay.
-const HOUR: Duration = Duration::from_secs(60 * 60);
+const HOUR: Duration = Duration::from_hours(1);
 
 type ResultReceiver = Receiver<Result<Committed, ProposeError>>;
 

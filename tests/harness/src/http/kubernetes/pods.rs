@@ -23,7 +23,7 @@ use test_support::http::{Response, send_on};
 
 use super::manifest::{CLUSTER_SECRET, Manifest, NAMESPACE, Probe, TOKEN};
 use crate::http::eventually;
-use crate::programs::programs_dir;
+use test_support::programs_dir;
 
 /// Runs in the mount namespace that `ip netns exec` creates. `$0` is the folder of the test.
 const START_SCRIPT: &str = r#"mount --bind "$0/hosts" /etc/hosts && mount --bind "$0/nsswitch.conf" /etc/nsswitch.conf &&
@@ -245,7 +245,7 @@ impl<'a> StatefulSet<'a> {
             .args(["sh", "-c", START_SCRIPT])
             .arg(&self.folder);
         command
-            .arg(programs_dir()?.join(program))
+            .arg(programs_dir().join(program))
             .args(&invocation.words[1..]);
         command
             .env("RUST_BACKTRACE", "0")
