@@ -14,7 +14,7 @@ use super::stack::with_machine_stack;
 const TOKIO_BLOCKING_PANICS: [&str; 3] = [
     "Cannot start a runtime from within a runtime",
     "Cannot block the current thread from within a runtime",
-    "can call blocking only when running on the multi-threaded runtime",
+    "cannot call `block_in_place` from a `current_thread` runtime",
 ];
 
 /// The runtime for the tokio tasks that a state machine spawns. The state machine can wait for them, because they run on

@@ -1,11 +1,12 @@
 //! Shows a user's text in a terminal.
 
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
+
 /// Escapes backslashes and the characters that could move the cursor or change the text direction. Combining marks and
 /// joiners stay, because many scripts need them.
 #[must_use]
 pub fn printable(text: &str) -> String {
-    // `str::escape_debug` escapes a combining mark only at the beginning.
-    let is_mark = |c: char| String::from_iter([' ', c]).escape_debug().nth(1) == Some(c);
+    let is_mark = |c: char| c.general_category_group() == GeneralCategoryGroup::Mark;
 
     let mut shown = String::with_capacity(text.len());
     for c in text.chars() {
