@@ -191,6 +191,7 @@ impl<'a> Candidates<'a> {
             Reverse((
                 is_usable(state) && !is_in_minority,
                 log_end,
+                !is_in_minority,
                 state.is_ready,
                 state.cluster().is_some(),
                 is_sound,
@@ -342,4 +343,31 @@ fn explain(errors: &[ClientError]) -> Failure {
         return failure.with_outcome("Check the node's --http-cert, and --cacert.");
     }
     failure.with_outcome("Check that the node runs, and that this is the address of its --http.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A leader in the minority hands over, so no node is ready for a moment.
+    #[test]
+    fn a_backup_avoids_the_minority_even_if_no_node_is_ready() {
+        let nodes = ["http://wrong:1", "http://right:1"].map(|url| Client::new([url]).unwrap());
+        let state = |is_in_minority| {
+            let mut report = NodeReport::default();
+            report.cluster = Some("ours".to_owned());
+            report.last = 9;
+            report.in_minority = Some(is_in_minority);
+            State {
+                is_ready: false,
+                report: Some(report),
+            }
+        };
+
+        let candidates = Candidates(vec![(&nodes[0], state(true)), (&nodes[1], state(false))]);
+        for stale in [false, true] {
+            let best = candidates.for_backup(stale).ok().map(|it| it[0].url());
+            assert_eq!(best, Some(nodes[1].url()));
+        }
+    }
 }

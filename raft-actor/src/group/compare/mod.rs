@@ -206,6 +206,8 @@ impl<P: Ports> Group<P> {
             self.comparer.busy_at = Some(now);
         } else {
             self.conclude_comparison();
+            // A report must not have the verdict's warning while it still shows the node outside of the minority.
+            self.update_own_status();
         }
         self.answer_compare_requests();
 
