@@ -53,7 +53,7 @@ impl Chat {
     ) -> Result<Option<u64>, Error> {
         let command = Command {
             name: author.name,
-            key_hash: format!("{:x}", Sha256::digest(author.key)),
+            key_hash: hex::encode(Sha256::digest(author.key)),
             draft,
         };
 

@@ -214,7 +214,7 @@ fn resume_with_eventsource(
 ) -> Result<()> {
     // With `after=now`, only the header Last-Event-ID can prevent a gap.
     const SCRIPT: &str = "
-        const source = new (require(process.argv[1]).EventSource)(process.argv[2]);
+        const source = new (require('eventsource').EventSource)(process.argv[1]);
         source.addEventListener('progress', () => console.error('subscribed'));
         source.addEventListener('command', (event) => console.log(event.data));
         source.addEventListener('error', (event) => console.error(event.message));";
@@ -225,7 +225,7 @@ fn resume_with_eventsource(
         cluster.nodes[0].port
     );
     node.args(["-e", SCRIPT])
-        .arg(package)
+        .current_dir(package)
         .arg(url)
         .stdout(output.stdio()?);
     let subscriber =
