@@ -348,11 +348,12 @@ fn another_nodes_snapshot_makes_an_outvoted_node_a_copy() {
 fn a_repair_of_damaged_records_keeps_the_notes_of_a_difference() {
     let dir = log_after(5);
     let notes = [TIE, MINORITY, DOUBT, RESPONSES_CONFIRMED];
-    set_note(&dir, "printer");
     for name in notes {
         set_note(&dir, name);
     }
-    damage(&dir, "printer");
+    test_stores::edit_database(dir.path(), |_, change| {
+        change.put_record(&crate::format::records::key("forced"), b"damaged");
+    });
 
     let (to, _) = repaired(&dir, &[]);
     let expected = notes.map(|name| (name.to_owned(), LogIndex(7)));
