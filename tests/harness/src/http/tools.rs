@@ -217,7 +217,9 @@ fn resume_with_eventsource(
         const source = new (require('eventsource').EventSource)(process.argv[1]);
         source.addEventListener('progress', () => console.error('subscribed'));
         source.addEventListener('command', (event) => console.log(event.data));
-        source.addEventListener('error', (event) => console.error(event.message));";
+        source.addEventListener('error', (event) => console.error(event.message));
+        // The timer for a reconnection does not keep the process alive.
+        setInterval(() => {}, 60_000);";
     let output = Capture::in_memory()?;
     let mut node = command("node");
     let url = format!(
