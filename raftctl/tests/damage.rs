@@ -309,6 +309,8 @@ async fn flip_compare_back_up_replace_and_write(kind: &str, victim: usize, rng: 
     // If one node's fingerprint arrives late, the other two first see a tie, in which any node may give the backup.
     let blames_victim = |warning: &HealthWarning| match warning {
         HealthWarning::ReplicasDiffer { is_in_minority, .. } => *is_in_minority,
+        // Every node has this warning, because the cluster stays at a version without checksums.
+        HealthWarning::UpgradeNotAllowed { .. } => false,
         _ => true,
     };
     wait_until("a warning", async || {
