@@ -1,6 +1,6 @@
 //! A cursor skips no command that only a faulty release has refused.
 
-use raft_actor::{LogIndex, Position};
+use raft_actor::{LogIndex, Position, ProposeError};
 
 use super::releases::*;
 use super::*;
@@ -10,10 +10,17 @@ fn cursor() -> Position {
     Position::Cursor("worker".into())
 }
 
+/// Returns the index of the command.
 async fn write(node: &Raft, text: &str) -> LogIndex {
     let command = First::new(text, None);
     let proposal = raft_actor::Propose::of(&command).unwrap();
-    node.propose(proposal).await.unwrap().index
+
+    match node.propose(proposal).await {
+        Ok(committed) => committed.index,
+        // The leader answers, and the faulty node can be elected.
+        Err(ProposeError::Refused { index, .. }) => index,
+        Err(error) => panic!("{error}"),
+    }
 }
 
 #[tokio::test]
