@@ -183,7 +183,7 @@ fn writes_are_read_on_all_nodes_while_nodes_are_killed_and_removed() {
 fn own_routes_and_those_of_raft_http_share_the_store_and_the_tokens() {
     let folder = tempfile::tempdir().unwrap();
     let tokens = folder.path().join("tokens");
-    std::fs::write(&tokens, "read token-of-a-reader\nwrite token-of-a-writer").unwrap();
+    test_support::write_private(&tokens, "read token-of-a-reader\nwrite token-of-a-writer");
     let flag = format!("--http-tokens={}", tokens.display());
     let node = Node::start_with(
         test_support::free_ports(1).unwrap()[0],
@@ -394,7 +394,7 @@ fn concurrent_reads_share_a_large_value() {
 fn sighup_keeps_the_node_running_with_the_new_tokens() {
     let folder = tempfile::tempdir().unwrap();
     let tokens = folder.path().join("tokens");
-    std::fs::write(&tokens, "read token-of-reader-1").unwrap();
+    test_support::write_private(&tokens, "read token-of-reader-1");
     let flag = format!("--http-tokens={}", tokens.display());
     let node = Node::start_with(
         test_support::free_ports(1).unwrap()[0],

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use processes::{Capture, Process, Signal};
 use tempfile::TempDir;
-use test_support::{TIMEOUT, free_address, http, wait_for, wait_until};
+use test_support::{TIMEOUT, free_address, http, wait_for, wait_until, write_private};
 
 /// Returns the command for a node in `folder`. Variables have its required settings, so that a test can replace them.
 fn kv(folder: &TempDir, http: &str, start: &str) -> Command {
@@ -67,7 +67,7 @@ fn unknown_variables_and_quotes_cause_warnings() {
 fn a_variable_sets_up_the_server_and_overrides_the_file() {
     let folder = tempfile::tempdir().unwrap();
     let write = |name, content| std::fs::write(folder.path().join(name), content).unwrap();
-    write("tokens", "read token-of-a-reader\n");
+    write_private(folder.path().join("tokens"), "read token-of-a-reader\n");
     write(
         "kv.toml",
         "http = 'not an address'\nhttp_tokens = 'missing'\n",
@@ -86,6 +86,74 @@ fn a_variable_sets_up_the_server_and_overrides_the_file() {
     let token = ["authorization: Bearer token-of-a-reader"];
     wait_until("the node to serve", || status(&token) == Some(200));
     assert_eq!(status(&[]), Some(401));
+}
+
+#[test]
+fn an_empty_variable_for_credentials_is_refused_unless_there_are_others() {
+    let folder = tempfile::tempdir().unwrap();
+    write_private(folder.path().join("secret"), "s".repeat(40));
+    write_private(folder.path().join("tokens"), "read token-of-a-reader");
+
+    for (variable, replacement) in [
+        ("RAFT_CLUSTER_SECRET", "--cluster-secret-file=secret"),
+        ("RAFT_CLUSTER_SECRET_FILE", "--cluster-secret-file=secret"),
+        ("RAFT_TLS_KEY", "--cluster-secret-file=secret"),
+        ("RAFT_HTTP_TOKENS", "--http-tokens=tokens"),
+        ("RAFT_HTTP_CLIENT_CA", "--http-tokens=tokens"),
+    ] {
+        let node = || {
+            let mut command = kv(&folder, "127.0.0.1:0", "lead");
+            command.args(["--insecure", "--http-insecure", "--data", variable]);
+            command.env(variable, "");
+            command
+        };
+
+        let ended = processes::run("kv", node(), TIMEOUT).unwrap();
+        assert_eq!(ended.status.code(), Some(2), "{}", ended.stderr);
+        let expected = format!("{variable} is set but empty");
+        assert!(ended.stderr.contains(&expected), "{}", ended.stderr);
+
+        let mut protected = node();
+        protected.arg(replacement);
+        wait_for_log(protected, &["serving clients"]);
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn a_service_raises_its_limit_of_open_files_and_leaves_enough_to_the_node() {
+    let folder = tempfile::tempdir().unwrap();
+    let port = test_support::free_ports(1).unwrap()[0];
+
+    let mut command = processes::command("sh");
+    command.current_dir(&folder);
+    command.args([
+        "-c",
+        "ulimit -Sn 256 && ulimit -Hn 1024 && exec \"$@\"",
+        "sh",
+    ]);
+    command.args([
+        env!("CARGO_BIN_EXE_kv"),
+        "--data=data",
+        "--cluster-start=lead",
+    ]);
+    command.args([
+        "--at",
+        &free_address(),
+        "--http",
+        &format!("127.0.0.1:{port}"),
+    ]);
+    let _node = start_until_logged(command, &["serving clients"]);
+
+    let limit = wait_for(TIMEOUT, || {
+        let metrics = http::get(port, "/metrics").ok()?;
+        let line = metrics
+            .lines()
+            .find(|line| line.starts_with("raft_http_connections_limit{"))?;
+        line.rsplit(' ').next()?.parse::<u32>().ok()
+    });
+    // 64 further connections, 256 tables of a state and 128 of the log leave 256 files for everything else.
+    assert_eq!(limit, Some(320));
 }
 
 #[test]

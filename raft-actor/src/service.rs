@@ -1,4 +1,4 @@
-//! What a supervisor such as systemd expects from a program: a settings file, signals and exit codes.
+//! What a supervisor such as systemd expects from a program: a settings file, signals, limits and exit codes.
 //! Needs the feature `cli`.
 //!
 //! `raft_http::Service` does all of this in one call. Use these parts if your program owns its runtime, or has no HTTP
@@ -6,7 +6,7 @@
 //!
 //! ```no_run
 //! use std::process::ExitCode;
-//! use raft_actor::service::{Signals, exit_code, parse_args};
+//! use raft_actor::service::{Signals, exit_code, parse_args, raise_open_files_limit};
 //! use raft_actor::{ConfigArgs, Fatal, Raft};
 //!
 //! #[derive(clap::Parser)]
@@ -16,6 +16,7 @@
 //! }
 //!
 //! async fn run() -> Result<(), Fatal> {
+//!     raise_open_files_limit();
 //!     let mut signals = Signals::listen()?;
 //!     let config = parse_args::<Args>()?.node.config()?;
 //!     let raft = tokio::select! {
@@ -99,6 +100,14 @@ impl fmt::Debug for Signals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Signals").finish_non_exhaustive()
     }
+}
+
+/// Raises this process's soft limit of open files to its hard limit. Call it before you start a node or a server, which
+/// divide that limit among their files and connections. Child processes inherit the limit.
+///
+/// Needs the feature `cli`.
+pub fn raise_open_files_limit() {
+    raft_storage::offline::raise_files_limit();
 }
 
 /// Returns the exit code for a program that ends with `error`. It also looks at the sources of the error. A program

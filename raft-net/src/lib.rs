@@ -25,8 +25,9 @@
 //! A node that is not a peer, or not yet, can send a single request with [`inquire()`]. A node that has no id yet can
 //! answer such requests, too ([`BoundListener::start_joining`]).
 //!
-//! With [`Tls`], all connections use mutual TLS. Without it, everyone in the network must be trusted. Nodes in the same
-//! process can communicate without a network ([`Listener::bind`]).
+//! With [`Tls`], all connections use mutual TLS. Without it, the other node must run as the same user or as root, or
+//! everyone in the network must be trusted. Nodes in the same process can communicate without a network
+//! ([`Listener::bind`]).
 //!
 //! `WIRE.md` describes the format of the frames.
 //!
@@ -38,13 +39,16 @@
 //! | `handshake`, `refusal` | how a connection begins, and why it is refused |
 //! | `local` | what this node knows about the members and its connections, to validate handshakes |
 //! | `transport`, `tls`, `dial` | the bytes of a connection: sockets, encryption, names and addresses |
+//! | `owner` | which user is at the other end of a connection without TLS |
 //! | `peer`, `listener` | the connections to a peer, and those from all peers |
 //! | `snapshot`, `inquiry` | snapshots, and requests without a handshake |
-//! | `text_file` | how all crates read settings, tokens, secrets and certificates |
+//! | `text_file`, `exposure` | how all crates read settings, tokens, secrets and certificates, and which files are not private |
 //! | `platform` | what differs between operating systems |
 
 mod dial;
 mod event;
+#[doc(hidden)]
+pub mod exposure;
 mod frame;
 mod handshake;
 mod inquiry;
@@ -52,6 +56,7 @@ mod limits;
 mod listener;
 mod local;
 mod log_limit;
+mod owner;
 mod peer;
 mod platform;
 mod refusal;
@@ -95,9 +100,9 @@ pub use listener::{
 pub use local::{Claim, DiskState, KnownMember, LocalNode};
 #[doc(hidden)]
 pub use log_limit::{LogRateLimiter, RepeatFilter};
-pub use peer::{PeerConnection, PeerSender, PeerStats, RoundTrip, SendError};
 #[doc(hidden)]
-pub use platform::is_readable_by_all;
+pub use owner::{OwnerCheck, Untrusted};
+pub use peer::{PeerConnection, PeerSender, PeerStats, RoundTrip, SendError};
 pub use raft_core::membership::{ADDRESS_LEN_MAX, is_address};
 pub use refusal::Refusal;
 pub use snapshot::{

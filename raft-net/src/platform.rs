@@ -15,25 +15,33 @@ use tokio::net::TcpStream;
 
 pub(crate) use system::*;
 
-/// Whether the mode of a file lets every user read it. The access lists of Windows are not checked.
+/// Whether the modes of a file and of its folders let every user read it. The access lists of Windows are not checked.
 ///
 /// A file on a separate, read-only mount does not count. That is how a container gets its secrets, and it cannot change
 /// their mode. The root file system does count, because systemd can make it read-only for one service.
-#[must_use]
-pub fn is_readable_by_all(_file: &std::path::Path) -> bool {
+pub(crate) fn is_readable_by_all(_file: &std::path::Path) -> bool {
     #[cfg(unix)]
     {
         use std::os::unix::fs::MetadataExt as _;
 
         use rustix::fs::{StatVfsMountFlags, statvfs};
 
-        let Ok(file) = _file.metadata() else {
+        let Ok(path) = _file.canonicalize() else {
             return false;
         };
+        let Ok(file) = path.metadata() else {
+            return false;
+        };
+
         let is_separate = std::fs::metadata("/").is_ok_and(|root| root.dev() != file.dev());
         let is_read_only =
-            statvfs(_file).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY));
-        file.mode() & 0o004 != 0 && !(is_separate && is_read_only)
+            statvfs(&path).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY));
+        let can_enter =
+            |folder: &std::path::Path| folder.metadata().is_ok_and(|it| it.mode() & 0o001 != 0);
+
+        file.mode() & 0o004 != 0
+            && !(is_separate && is_read_only)
+            && path.ancestors().skip(1).all(can_enter)
     }
     #[cfg(not(unix))]
     false

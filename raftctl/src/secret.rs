@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - No file is replaced, and the secret is never printed.
+//! - A node refuses every printed line as a secret, so a new wording must be added to its list.
 //! - Only its owner can read the file. On Windows, the file inherits the access list of its folder instead.
 
 use std::fs::{self, File};
@@ -40,12 +41,14 @@ pub(crate) fn create(path: &Path, out: &mut Out) -> anyhow::Result<Exit> {
         .concat();
     let path = path.display();
     out.json(|| json!({ "file": path.to_string(), "fingerprint": fingerprint }))?;
-    out.line(format!(
-        "created a secret with the fingerprint {fingerprint}"
-    ))?;
-    out.line(format!(
-        "copy the file to each machine, and start every node with --cluster-secret-file {path}"
-    ))?;
+
+    // Text on the standard output could be saved in place of the secret.
+    if !out.is_json() {
+        eprintln!("raftctl: created a secret with the fingerprint {fingerprint}");
+        eprintln!(
+            "raftctl: copy the file to each machine, and start every node with --cluster-secret-file {path}"
+        );
+    }
     Ok(Exit::Good)
 }
 

@@ -204,7 +204,7 @@ fn write_self_signed(dir: &Path, year: i32) {
     params.not_after = rcgen::date_time_ymd(year, 1, 1);
 
     fs::write(dir.join("ca.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
-    fs::write(dir.join("ca.key"), key.serialize_pem()).unwrap();
+    test_support::write_private(dir.join("ca.key"), key.serialize_pem());
 }
 
 #[test]

@@ -32,3 +32,26 @@ fn each_secret_is_new_and_private_and_replaces_no_file() {
     assert_eq!((code, &kept), (2, &secret), "{output}");
     assert_ne!(create("second").2, secret);
 }
+
+#[test]
+fn no_output_can_serve_as_a_secret() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
+
+    let (_, text, notes) = told(&["secret", "--out", &path("first")]);
+    assert_eq!(text, "");
+    let (_, _, error) = told(&["secret", "--out", &path("first")]);
+    let (_, json, _) = told(&["--json", "secret", "--out", &path("second")]);
+    let (_, json_error, _) = told(&["--json", "secret", "--out", &path("second")]);
+    // Commit 97a404b0 printed the notes to the standard output, without this prefix.
+    let released = notes.replace("raftctl: ", "");
+
+    let output = [notes, error, json, json_error, released].concat();
+    assert_eq!(output.lines().count(), 7, "{output}");
+    for line in output.lines() {
+        let refusal = ClusterSecret::Text(line.to_owned())
+            .fingerprints()
+            .expect_err(line);
+        assert!(refusal.to_string().contains("is a message of"), "{refusal}");
+    }
+}

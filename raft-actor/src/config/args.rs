@@ -58,7 +58,8 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 /// Each setting has one name in three forms: the flag `--session-timeout`, the environment variable
 /// `RAFT_SESSION_TIMEOUT`, and the key `session_timeout` in a TOML file. `--config` or `RAFT_CONFIG` sets the path of
 /// the file. A flag takes precedence over a variable, a variable over the file, and the file over the default. An empty
-/// variable counts as not set. The node logs a warning for each variable that begins with `RAFT_` but sets nothing.
+/// variable counts as not set, but one for the secret or the certificates prevents the start of a node that has neither.
+/// The node logs a warning for each variable that begins with `RAFT_` but sets nothing.
 ///
 /// `--help` lists all settings. An unknown key in the file is an error. To allow your own flags in the file too, use
 /// [`service::parse_args`](crate::service::parse_args). In the file, a list can be an array. `peers` can also be a
@@ -294,6 +295,7 @@ impl ConfigArgs {
             origins.get("cluster_secret_file"),
             &environment,
         )?;
+        config.empty_credential_variable = secrets::find_empty_variable(&environment);
 
         if config.at.is_none() {
             if config.start_mode != StartMode::Spawn {

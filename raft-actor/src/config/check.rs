@@ -355,6 +355,15 @@ pub enum ConfigError {
         /// A TLS setting that is not set.
         missing: &'static str,
     },
+    /// A variable for the secret or the certificates is set but empty, and the node has neither.
+    #[error(
+        "{variable} is set but empty, so this node would have neither a secret nor certificates: give it its value, or unset it"
+    )]
+    #[non_exhaustive]
+    EmptyVariable {
+        /// The name of the variable, such as `RAFT_CLUSTER_SECRET`.
+        variable: String,
+    },
     /// TLS is configured for an address inside the process (`memory/NAME:PORT`), where it is not available.
     #[error(
         "{address} is an address within this process, where nodes do not use TLS: leave out tls_ca, tls_cert and tls_key"
@@ -403,7 +412,7 @@ impl ConfigError {
             Self::TlsIncomplete { given, .. } => Some(given),
             Self::TlsWithinProcess { .. } => Some("tls_ca"),
             Self::TlsName { .. } | Self::TlsNameTwice { .. } => Some("tls_names"),
-            Self::Core(_) => None,
+            Self::EmptyVariable { .. } | Self::Core(_) => None,
         }
     }
 }

@@ -131,6 +131,8 @@ settings! {
         snapshots: SnapshotPolicy = SnapshotPolicy::default(),
         /// The variables that begin with `RAFT_` but set nothing. A program may have no log yet when it reads its settings.
         unknown_variables: Vec<String> = Vec::new(),
+        /// A variable for the secret or the certificates that is set, but empty. The program can still supply either.
+        empty_credential_variable: Option<String> = None,
         holds_upgrade: bool = false,
         /// The library version of a new cluster with a hold.
         first_library_version: u32 = crate::ledger::LIBRARY_VERSION,
@@ -416,7 +418,7 @@ settings! {
 
     insecure: bool = false => {
         flag: ON_OFF_PLACEHOLDER, text::parse_on_off, default "off";
-        help: "Listen on a non-loopback address without a secret or certificates. Use this only in a trusted network";
+        help: "Accept other hosts and other users without a secret or certificates. Use this only in a trusted network";
     }
 
     id: Option<NodeId> = None => {

@@ -32,6 +32,7 @@ use raft_storage::{ReadEntries, SaveOutcomes, Snapshots};
 use super::answers::AnswerBatch;
 use super::reads::WaitingReads;
 use super::replica::Replica;
+use super::session_watch::SessionWatch;
 use super::subscription::SubscriptionLog;
 use super::timer_watch::TimerWatch;
 use crate::NodeFailure;
@@ -137,6 +138,7 @@ pub(crate) struct Applier<P: ApplierPorts> {
     waiting_reads: WaitingReads,
     pub(crate) digests: Digests,
     timer_watch: TimerWatch,
+    session_watch: SessionWatch,
     conversion: converting::Conversion,
     warnings: WarningSource,
     pub(super) is_leader: bool,
@@ -192,6 +194,7 @@ impl<P: ApplierPorts> Applier<P> {
             waiting_reads: WaitingReads::default(),
             digests: Digests::new(id, metrics),
             timer_watch: TimerWatch::new(metrics),
+            session_watch: SessionWatch::default(),
             conversion: converting::Conversion::default(),
             warnings: WarningSource::default(),
             is_leader: false,
@@ -483,7 +486,9 @@ impl<P: ApplierPorts> Applier<P> {
         let log_time_ms = self.published_progress.log_time_ms;
         self.timer_watch.update(problem, now, log_time_ms);
 
+        let full_until_ms = self.replica.borrow().ledger.sessions_full_until_ms();
         let warnings = [
+            self.session_watch.update(full_until_ms, log_time_ms, now),
             self.digests.warning(),
             self.timer_watch.warning,
             self.check_conversion(now),

@@ -17,6 +17,7 @@ pub(crate) mod recent;
 mod records;
 mod registry;
 mod replica;
+mod session_watch;
 pub(crate) mod subscriber;
 pub(crate) mod subscription;
 mod system_watch;

@@ -87,6 +87,7 @@ impl<P: Ports> Group<P> {
             .is_some_and(|(_, checks)| checks > SLOW_CHECKS);
         let space = self.view.space.status(self.ports.applied().index);
         let tls_error = self.ports.local().tls_reload_error();
+        let exposed_file = self.ports.local().exposed_file();
         let own = [
             is_locked.then_some(HealthWarning::DatabaseLocked),
             self.comparison_warning(),
@@ -99,6 +100,7 @@ impl<P: Ports> Group<P> {
             space.and_then(|(_, warning)| warning),
             self.keep_log_warning(),
             tls_error.as_deref().map(HealthWarning::unusable_file),
+            exposed_file.as_deref().map(HealthWarning::exposed_file),
         ];
 
         let mut warnings: Vec<_> = own
@@ -119,7 +121,9 @@ impl<P: Ports> Group<P> {
 
         // The other warnings are logged where they arise.
         for warning in &warnings {
-            if warning.certificate().is_some() && !previous.contains(warning) {
+            let is_logged_here = warning.certificate().is_some()
+                || matches!(warning, HealthWarning::ExposedFile { .. });
+            if is_logged_here && !previous.contains(warning) {
                 tracing::warn!("{warning}");
             }
         }

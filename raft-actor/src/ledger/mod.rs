@@ -12,7 +12,7 @@
 //! - A command of a session is applied at most once while its session exists. Its outcome is final until the client
 //!   confirms it or the session ends.
 //! - The log time never decreases.
-//! - All parts are bounded: [`MAX_SESSIONS`](sessions::MAX_SESSIONS), [`WINDOW`](window::WINDOW),
+//! - All parts are bounded: [`MAX_SESSIONS`], [`WINDOW`](window::WINDOW),
 //!   [`MAX_OUTCOMES`](sessions::MAX_OUTCOMES), [`MAX_STORED_RESPONSE_BYTES`](answers::MAX_STORED_RESPONSE_BYTES). The
 //!   sets of indexes are limited by the length of the log.
 
@@ -37,6 +37,7 @@ mod tests;
 pub(crate) use answers::MachineResponse;
 pub(crate) use envelope::{MAX_TIME_MS, MalformedEnvelope, Request};
 pub use id::{ProposalId, SessionId};
+pub(crate) use sessions::MAX_SESSIONS;
 pub(crate) use versions::{CHECKSUMS_VERSION, LIBRARY_VERSION, RECORDS_VERSION, Versions};
 pub(crate) use window::WINDOW;
 
@@ -266,6 +267,16 @@ impl Ledger {
     /// The number of open sessions.
     pub(crate) fn session_count(&self) -> usize {
         self.sessions.session_count()
+    }
+
+    /// If the cluster has its maximum of sessions, returns the log time before which none of them expires.
+    pub(crate) fn sessions_full_until_ms(&self) -> Option<u64> {
+        if self.session_count() < MAX_SESSIONS {
+            return None;
+        }
+
+        let (deadline_ms, _) = self.sessions.deadlines.first()?;
+        Some(*deadline_ms)
     }
 
     /// The log time in ms: the highest timestamp of any applied entry.

@@ -87,6 +87,13 @@ pub(crate) enum IdSource {
 }
 
 impl Propose {
+    /// For raft-http: returns the size of the command in memory, in bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn command_bytes(&self) -> usize {
+        self.command.len() + self.nested_encoding.as_deref().map_or(0, Bytes::len)
+    }
+
     /// Creates a proposal for `command`, a sequence of bytes. If it is longer than
     /// [`Config::max_command_bytes`](crate::Config::max_command_bytes), the response is [`ProposeError::TooLarge`].
     #[must_use]

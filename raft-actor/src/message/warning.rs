@@ -6,6 +6,7 @@
 //!
 //! Invariant: a name never changes, because alerts and scripts depend on it.
 
+use std::path::Path;
 use std::time::SystemTime;
 
 use raft_core::LogIndex;
@@ -342,6 +343,33 @@ warnings! {
         /// Why the conversion cannot begin or has failed.
         cause: ErrorText,
     },
+    /// Every user of the machine can read the file of the cluster secret, of a private key or of the tokens. The node still
+    /// loads that file, so that a revocation works, but it would not start again.
+    #[error(
+        "every user of this machine can read {path}, so this node would not start again: make sure that the node's user \
+         owns that file, and run `chmod o-rw` on it. If other users may have read it, also replace its content"
+    )]
+    ExposedFile: Today {
+        /// The path of the file. If there are several, the warning names the next one after this one is corrected.
+        path: ErrorText,
+    },
+    /// The cluster has 10,000 sessions, and opens no further one. The warning ends ten seconds after there is room again.
+    #[error(
+        "the cluster refuses new sessions, because it has {}, which is the limit: let the clients close their sessions, \
+         or lower `session_timeout`",
+        crate::ledger::MAX_SESSIONS
+    )]
+    TooManySessions: Now,
+    /// All connections of this node's HTTP server are busy, for example with streams of the log. New clients get the
+    /// status 503 for commands, queries and the log. The warning ends when no new connection has exceeded the limit for 30 seconds.
+    #[error(
+        "the HTTP server refuses new clients and streams, because all its {limit} connections are busy: spread the clients \
+         over more nodes, or raise the limit of open files or `max_connections`"
+    )]
+    TooManyConnections: Now {
+        /// The limit of connections. A low limit of open files makes it lower than the configured one.
+        limit: usize,
+    },
 }
 
 impl HealthWarning {
@@ -361,6 +389,22 @@ impl HealthWarning {
         Self::UnusableFile {
             error: ErrorText::new(why),
         }
+    }
+
+    /// Creates a warning that raft-http also raises.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn exposed_file(path: &Path) -> Self {
+        Self::ExposedFile {
+            path: ErrorText::new(&path.to_string_lossy()),
+        }
+    }
+
+    /// Creates the warning that raft-http raises.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn too_many_connections(limit: usize) -> Self {
+        Self::TooManyConnections { limit }
     }
 
     /// Creates a warning that raft-sqlite also raises.

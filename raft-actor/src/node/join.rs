@@ -87,9 +87,9 @@ pub(super) async fn prepare_node(
     Ok((prepared, node))
 }
 
-/// Waits until no connection has been refused because of a cluster secret for the time `wait`. Such a connection may
-/// come from a cluster that expects this node, and only one that is repeated until `limit` is an error: a joining node
-/// gives up at its first refusal, but members keep dialling.
+/// Waits until no connection has been refused because of a cluster secret or its user for the time `wait`. Such a
+/// connection may come from a cluster that expects this node, and only one that is repeated until `limit` is an error: a
+/// joining node gives up at its first refusal, but members keep dialling.
 async fn wait_until_mismatches_end(
     mismatches: &mut watch::Receiver<Option<(SocketAddr, Refusal)>>,
     wait: Duration,
@@ -157,7 +157,7 @@ pub(crate) async fn prepare_first_node(
     };
 
     let wait = CLUSTER_DETECTION_WAIT.max(prepared.config.election_timeout_min);
-    let mismatches = &mut listening.secret_mismatches;
+    let mismatches = &mut listening.access_mismatches;
     let detected = tokio::select! {
         biased;
         expected = detect_cluster => Err(expected),

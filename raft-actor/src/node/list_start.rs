@@ -34,9 +34,9 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 const ANSWER_STARTING: &str = "it starts from a list of addresses, and is in no cluster yet";
 /// Why a node creates no cluster during [`CLUSTER_DETECTION_WAIT`].
 const OBSTACLE_LISTENING: &str = "it has just started, and checks whether a cluster expects it";
-/// Why a node creates no cluster for that time after it has refused a connection because of a cluster secret.
-const OBSTACLE_SECRET: &str = "it creates no new cluster while it refuses connections because of a cluster secret, since a \
-                               cluster may expect it at its address";
+/// Why a node creates no cluster for that time after it has refused a connection because of a cluster secret or a user.
+const OBSTACLE_ACCESS: &str = "it creates no new cluster while it refuses connections because of a cluster secret or their \
+                               user, since a cluster may expect it at its address";
 
 pub(super) async fn prepare_from_list(
     config: Config,
@@ -90,9 +90,9 @@ pub(super) async fn prepare_from_list(
                         }
                     }
                 }
-                // This obstacle ends, because the other side may be a listed node whose secret is then corrected.
-                Ok(()) = listening.secret_mismatches.changed() => if expected_by.borrow().is_none() {
-                    start.borrow_mut().founding_obstacle = Some(OBSTACLE_SECRET.to_owned());
+                // This obstacle ends, because the other side may be a listed node whose secret or user is then corrected.
+                Ok(()) = listening.access_mismatches.changed() => if expected_by.borrow().is_none() {
+                    start.borrow_mut().founding_obstacle = Some(OBSTACLE_ACCESS.to_owned());
                     detection_wait.set(sleep(CLUSTER_DETECTION_WAIT).fuse());
                 },
                 () = &mut detection_wait => if expected_by.borrow().is_none() {

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use actix::prelude::*;
 use raft_core::{ClusterId, NodeId, Raft, Recovered};
-use raft_net::{BoundListener, Listener, SecretProblem, Tls, TlsFiles, TlsName};
+use raft_net::{BoundListener, Listener, OwnerCheck, SecretProblem, Tls, TlsFiles, TlsName};
 use raft_storage::{MetadataUpdate, OpenedStore, offline, open_folder};
 
 use crate::config::{StartMode, Store};
@@ -76,6 +76,8 @@ pub(crate) struct PreparedNode {
     pub(crate) found: BTreeMap<NodeId, String>,
     /// The TLS configuration. The node's own name has not been checked, because its id may not be known yet.
     pub(crate) tls: Option<Tls>,
+    /// Set if the node accepts only its own user and root.
+    pub(crate) owner_check: Option<OwnerCheck>,
     tls_files: Option<TlsFiles>,
     tls_names: BTreeMap<NodeId, TlsName>,
     pub(crate) store: OpenedStore,
@@ -145,7 +147,12 @@ impl PreparedNode {
                 None,
                 BTreeMap::new(),
             ),
-            (None, None) => (None, None, BTreeMap::new()),
+            (None, None) => {
+                if let Some(variable) = config.empty_credential_variable.take() {
+                    return Err(ConfigError::EmptyVariable { variable }.into());
+                }
+                (None, None, BTreeMap::new())
+            }
         };
 
         let has_machine = machine.is_some();
@@ -171,9 +178,16 @@ impl PreparedNode {
             .unwrap_or_default();
         let bound = Listener::bind(listen.as_str())?;
         let address = bound.local_addr();
-        if tls.is_none() && !config.insecure && !address.ip().to_canonical().is_loopback() {
+        let is_local_only = tls.is_none() && !config.insecure;
+        if is_local_only && !address.ip().to_canonical().is_loopback() {
             return Err(StartError::Insecure { address });
         }
+        let owner_check = if is_local_only && !raft_net::is_within_process(&listen) {
+            OwnerCheck::if_supported()
+        } else {
+            None
+        };
+
         log_start(&config, &listen, address);
         super::doubtful_settings::warn_of_loopback(&listen, address);
 
@@ -199,6 +213,7 @@ impl PreparedNode {
             addresses,
             found: BTreeMap::new(),
             tls,
+            owner_check,
             tls_files,
             tls_names,
             store,
@@ -302,7 +317,10 @@ impl PreparedNode {
         let mut recovery =
             RecoveredGroup::recover(config, self.addresses, state, self.store, cluster, now)?;
         recovery.0.view.known_members.tls_names = self.tls_names;
-        let local = recovery.0.local_node(tls.clone(), &self.found);
+        let local = recovery
+            .0
+            .local_node(tls.clone(), &self.found)
+            .with_owner_check(self.owner_check);
 
         self.replica.task_thread = self.task_thread.take();
         let threads = self.threads;

@@ -188,7 +188,7 @@ pub(super) fn database_options(own: &Options) -> Result<rocksdb::Options, rocksd
     let mut options = rocksdb::Options::default();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
-    options.set_max_open_files(own.max_open_files.into());
+    options.set_max_open_files(own.open_tables());
     options.set_keep_log_file_num(4);
     options.set_max_log_file_size(1 << 20);
 

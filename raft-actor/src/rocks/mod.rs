@@ -182,10 +182,18 @@ impl Options {
     }
 
     /// Sets how many table files stay open, each with about 64 MiB of data. The default is 256, and the minimum is 20.
+    /// The database uses at most a quarter of the process's limit of open files.
     #[must_use]
     pub fn max_open_files(mut self, count: u16) -> Self {
         self.max_open_files = count;
         self
+    }
+
+    /// Returns how many table files may stay open in this process.
+    fn open_tables(&self) -> i32 {
+        let share = raft_storage::platform::open_files_limit() / 4;
+        let share = u16::try_from(share).unwrap_or(u16::MAX);
+        self.max_open_files.min(share).into()
     }
 }
 

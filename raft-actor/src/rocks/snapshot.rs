@@ -58,7 +58,7 @@ pub(super) fn first_state(own: &Database, path: &Path) -> Result<SnapshotWriter,
         rocksdb::Options::load_latest(path, Env::new()?, true, Cache::new_lru_cache(0)).map_err(
             |error| format!("this folder has no RocksDB database that can be read: {error}"),
         )?;
-    options.set_max_open_files(Options::new().max_open_files.into());
+    options.set_max_open_files(Options::new().open_tables());
 
     let mut names = Db::list_cf(&options, path)?;
     names.retain(|name| name != DEFAULT_COLUMN_FAMILY_NAME);

@@ -291,7 +291,7 @@ async fn a_node_reports_the_secrets_of_all_members_and_keeps_its_own_if_the_file
     let path = |id: u64| folder.path().join(format!("{id}.secret"));
     let mut cluster = Cluster::new(2);
     for id in cluster.ids() {
-        fs::write(path(id), SECRET).unwrap();
+        test_support::write_private(path(id), SECRET);
         cluster.reconfigure(id, |config| config.cluster_secret_file(path(id)));
     }
     let mut cluster = cluster.start();

@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
+use raft_actor::messages::GetHealth;
 use raft_actor::sessions::CloseSession;
 use raft_actor::{OpenSession, ProposeError};
+use test_support::asynchronous::wait_until;
 
 use crate::support::{Cluster, Requests, add_command};
 
@@ -35,6 +37,13 @@ mod slow {
             }
         }
         assert_eq!((opened.len(), refused), (10_000, 2));
+        for id in cluster.ids() {
+            wait_until("the warning", async || {
+                let warnings = cluster[id].ask(GetHealth).await.warnings;
+                warnings.iter().any(|it| it.kind() == "TooManySessions")
+            })
+            .await;
+        }
 
         // The nodes have no sessions for their own proposals, and try to open one again after each restart.
         for round in 1..=3 {

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - A request from a foreign web page is rejected, even if it has credentials, unless its origin is allowed.
 //! - Without credentials, the `Host` must be one that an attacker cannot point at this server (DNS rebinding).
+//! - Without credentials, a client must run as this process's user or as root, unless the network is trusted.
 //! - Tokens are compared in constant time, and never appear in text.
 
 use std::fmt;
@@ -11,13 +12,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{ConnectInfo, Query, Request};
+use axum::extract::{Query, Request};
 use http::header::{AUTHORIZATION, HOST, ORIGIN, RETRY_AFTER};
 use http::uri::Authority;
+use raft_net::Untrusted;
 use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, CorsLayer};
 
 use super::ServeError;
-use super::tokens::{self, Token, TokenFile};
+use super::tokens::{Token, TokenFile, TokenSet};
 use crate::wire::{Code, Problem};
 
 /// What a client may do. No permission includes another one.
@@ -36,6 +38,10 @@ pub enum Right {
     Admin,
 }
 
+impl Right {
+    pub(super) const ALL: [Self; 3] = [Self::Read, Self::Write, Self::Admin];
+}
+
 impl fmt::Display for Right {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -50,12 +56,14 @@ impl fmt::Display for Right {
 ///
 /// Needs the feature `server`.
 ///
-/// By default, programs on the same host have all permissions, and others have none. As soon as there is a token or a
-/// [client CA](crate::HttpConfig::client_ca), every client needs credentials. The health checks, the OpenAPI
-/// description and the dashboard's page, which contains no data, never need any.
+/// By default, the programs of this process's user and of root on the same host have all permissions. Its other users can
+/// read only the metrics, but only Linux can tell them apart. Other hosts have no permissions.
+///
+/// As soon as there is a token or a [client CA](crate::HttpConfig::client_ca), every client needs credentials. The health
+/// checks, the OpenAPI description and the dashboard's page, which contains no data, never need any.
 #[derive(Clone, Default)]
 pub struct Access {
-    tokens: Vec<Token>,
+    tokens: TokenSet,
     pub(super) token_file: Option<Arc<TokenFile>>,
     hosts: Vec<String>,
     origins: Vec<String>,
@@ -71,10 +79,30 @@ pub struct Access {
 #[derive(Clone)]
 pub(super) struct Peer {
     pub(super) is_loopback: bool,
+    /// Why the client's user is not trusted. It is checked only if the server is [local](Access::is_local_only).
+    pub(super) untrusted_user: Option<Untrusted>,
     /// The subject of the client's certificate.
     pub(super) certificate: Option<Arc<str>>,
     /// Whether the connection was accepted although the limit was reached.
     pub(super) is_over_limit: bool,
+}
+
+impl Peer {
+    /// Refuses a client whose user is not trusted.
+    pub(super) fn check_user(&self) -> Result<(), Problem> {
+        let Some(why) = self.untrusted_user else {
+            return Ok(());
+        };
+
+        Err(Problem::new(
+            Code::Forbidden,
+            format_args!(
+                "this server has no tokens, so it serves only its own user and root, but the client {why}: run the client \
+                 or its proxy as one of these, or give the server tokens (--http-tokens). If every user of this machine is \
+                 trusted, use --http-insecure"
+            ),
+        ))
+    }
 }
 
 /// What a client has sent to prove who it is.
@@ -123,7 +151,7 @@ impl Credentials {
 pub(super) struct ClientName(pub(super) Arc<str>);
 
 impl Access {
-    /// Returns the default: all permissions for programs on the same host.
+    /// Returns the default: all permissions for the programs of this process's user and of root on the same host.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -155,7 +183,8 @@ impl Access {
 
     /// Accepts the tokens in a file with lines such as `backup job: read,admin TOKEN`. The name is optional, and a word
     /// that begins with `#` starts a comment. A change applies at once, and ends the streams of revoked tokens. If the file
-    /// becomes unreadable or invalid, the server logs a warning and keeps the previous tokens.
+    /// becomes unreadable or invalid, the server logs a warning and keeps the previous tokens. The server does not start if
+    /// every user can read the file.
     #[must_use]
     pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.token_file = Some(Arc::new(TokenFile::new(path.into())));
@@ -191,15 +220,15 @@ impl Access {
     }
 
     /// Declares the network trusted, so that other hosts can connect without TLS and credentials. Without tokens,
-    /// anyone on the network then has all permissions.
+    /// anyone on the network then has all permissions, and so has every user of this host.
     #[must_use]
     pub fn insecure(mut self, on: bool) -> Self {
         self.is_insecure = on;
         self
     }
 
-    /// Offers the routes of `raftctl sql` although the server requires no credentials. Every program that reaches the
-    /// server can then read and change the whole database.
+    /// Offers the routes of `raftctl sql` although the server requires no credentials. Every client that the server
+    /// accepts can then read and change the whole database.
     #[must_use]
     pub fn allow_sql(mut self, on: bool) -> Self {
         self.allows_sql = on;
@@ -217,7 +246,7 @@ impl Access {
             return Err(ServeError::Origin(origin.clone()));
         }
 
-        tokens::check(&self.tokens)?;
+        self.tokens.check()?;
         if let Some(file) = &self.token_file {
             file.load()?;
         }
@@ -226,6 +255,11 @@ impl Access {
 
     pub(super) fn needs_credentials(&self) -> bool {
         !self.tokens.is_empty() || self.token_file.is_some() || self.certificate_rights.is_some()
+    }
+
+    /// Whether only the host and the user of a client decide about its permissions.
+    pub(super) fn is_local_only(&self) -> bool {
+        !self.needs_credentials() && !self.is_insecure
     }
 
     /// Returns the layer that tells browsers about the allowed origins, if there are any.
@@ -246,9 +280,7 @@ impl Access {
         Some(layer)
     }
 
-    /// Checks that the client of `request` has the permission `right`. Sets `name` if the credentials are valid. On a
-    /// server that requires no credentials, an open route accepts clients from any host. It then also accepts any host
-    /// name, unless the client is a browser.
+    /// Checks that the client of `request` has the permission `right`. Sets `name` if the credentials are valid.
     pub(super) fn authorize(
         &self,
         request: &Request,
@@ -268,13 +300,10 @@ impl Access {
             return self.check_credentials(&Credentials::of(request), right, name);
         }
 
-        let is_loopback = match request.extensions().get::<Peer>() {
-            Some(peer) => peer.is_loopback,
-            None => request
-                .extensions()
-                .get::<ConnectInfo<SocketAddr>>()
-                .is_none_or(|address| address.ip().to_canonical().is_loopback()),
-        };
+        let is_loopback = request
+            .extensions()
+            .get::<Peer>()
+            .is_some_and(|peer| peer.is_loopback);
         if !(is_loopback || self.is_insecure) {
             let detail = "this server accepts other hosts only if it has TLS and credentials, or trusts the network";
             return Err(Problem::new(Code::Forbidden, detail));
@@ -335,11 +364,9 @@ impl Access {
         name: &mut Option<ClientName>,
     ) -> Result<(), Problem> {
         let in_file = self.token_file.as_ref().map(|file| file.tokens(false));
-        let tokens = self
-            .tokens
-            .iter()
-            .chain(in_file.as_deref().unwrap_or_default())
-            .filter(|token| token.matches(&given.token))
+        let tokens = std::iter::once(&self.tokens)
+            .chain(in_file.as_deref())
+            .flat_map(|tokens| tokens.matching(&given.token))
             // Proxies log URLs, so a token that can change anything must not be sent in a URL.
             .filter(|token| !given.is_token_in_url || token.rights == [Right::Read])
             .map(|token| (&token.name, &token.rights));
@@ -365,6 +392,13 @@ impl Access {
                 "send a valid token in the header `Authorization: Bearer TOKEN`, or a client certificate. For /v1/log, a \
                  token with only the permission `read` can be the parameter `access_token`",
             ),
+        })
+    }
+
+    /// Returns the permissions of a client that [`authorize`](Self::authorize) has accepted.
+    pub(super) fn rights(&self, given: &Credentials) -> impl Iterator<Item = Right> {
+        Right::ALL.into_iter().filter(move |&right| {
+            !self.needs_credentials() || self.check_credentials(given, right, &mut None).is_ok()
         })
     }
 

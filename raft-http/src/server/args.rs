@@ -12,7 +12,8 @@ use super::{Access, HttpConfig, Right, ServeError, tokens};
 ///
 /// Needs the feature `cli`.
 ///
-/// Each flag also has a variable, such as `RAFT_HTTP_TOKENS` for `--http-tokens`. The flag takes precedence.
+/// Each flag also has a variable, such as `RAFT_HTTP_TOKENS` for `--http-tokens`. The flag takes precedence. An empty
+/// variable counts as not set, but one for the tokens or the client CA prevents the start of a server that has neither.
 #[derive(Clone, Debug, clap::Args)]
 #[command(about = None, long_about = None, next_help_heading = "HTTP")]
 pub struct HttpArgs {
@@ -70,7 +71,7 @@ pub struct HttpArgs {
     #[arg(hide_short_help = true)]
     #[arg(env = variable("RAFT_HTTP_KEEP_ALIVE"), hide_env_values = true)]
     http_keep_alive: Option<Duration>,
-    /// Trusts the network: other hosts can connect without TLS, and have all permissions if there are no tokens.
+    /// Trusts the network: other hosts can connect without TLS. Without tokens, they and all users have all permissions.
     #[arg(long, value_parser = BoolishValueParser::new())]
     #[arg(hide_short_help = true)]
     #[arg(env = variable("RAFT_HTTP_INSECURE"), hide_env_values = true)]
@@ -141,6 +142,9 @@ impl HttpArgs {
         access.check()?;
 
         let mut config = HttpConfig::new(address).access(access);
+        config.empty_credential_variable = ["RAFT_HTTP_TOKENS", "RAFT_HTTP_CLIENT_CA"]
+            .into_iter()
+            .find(|name| variable(name).is_none());
         if let Some(time) = self.http_keep_alive {
             config = config.keep_alive(time);
         }

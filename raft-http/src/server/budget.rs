@@ -1,7 +1,9 @@
-//! Limits the memory of bodies that are being received, handled or sent. Any client may stall.
+//! Limits the memory of requests and responses that are being received, handled or sent. Any client may stall.
 //!
-//! Invariant: they occupy at most [`MAX_BUFFERED_BYTES`], plus [`UNCOUNTED_BYTES`] for each body. So large or
-//! unfinished requests cannot block small ones.
+//! Invariants:
+//! - They occupy at most [`MAX_BUFFERED_BYTES`], plus [`UNCOUNTED_BYTES`] for each of them. So large or unfinished
+//!   requests cannot block small ones.
+//! - A request that waits counts with all that its commands or queries occupy, which can be far more than its body.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -22,6 +24,11 @@ use crate::wire::{Code, Problem};
 pub(super) const MAX_BUFFERED_BYTES: usize = 48 << 20;
 /// The bytes at the start of each body that do not count towards [`MAX_BUFFERED_BYTES`].
 const UNCOUNTED_BYTES: usize = 16 << 10;
+/// What the server and the node need for each command of a batch, apart from its own bytes. That includes its error, if
+/// all waiting commands fail together.
+pub(super) const BYTES_PER_COMMAND: usize = 1024;
+/// The same for each merged query.
+pub(super) const BYTES_PER_QUERY: usize = 256;
 
 pub(super) fn out_of_memory() -> Problem {
     Problem::new(

@@ -4,11 +4,12 @@
 //! - They answer without a leader, and also for a node that has failed.
 //! - A stream makes its next report when the client has taken the previous one, so nothing is queued for it.
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::{Stream, stream};
-use http::HeaderMap;
 use raft_actor::comparison::Verdict;
 use raft_actor::members::{MemberRole, Role};
 use raft_actor::monitoring::{HealthWarning, HistoryEvent, MemberReport, Phase, UnhealthyReason};
@@ -16,7 +17,8 @@ use raft_actor::{ClusterReport, NodeId};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use utoipa_axum::routes;
 
-use super::node::Node;
+use super::access::Credentials;
+use super::node::{Node, Shared};
 use super::request::wants_events;
 use super::response::Reply;
 use super::routes::Routes;
@@ -72,15 +74,22 @@ async fn node(node: Node) -> Result<Reply<wire::NodeReport>, Problem> {
         content((wire::ClusterReport = "application/json"), (String = "text/event-stream")),
     )),
 )]
-async fn cluster(node: Result<Node, Problem>, headers: HeaderMap) -> Result<Response, Problem> {
-    if wants_events(&headers) {
+async fn cluster(
+    node: Result<Node, Problem>,
+    State(shared): State<Arc<Shared>>,
+    request: Request,
+) -> Result<Response, Problem> {
+    if wants_events(request.headers()) {
         return Ok(match node {
             Ok(node) => events::response(reports(node)),
             Err(problem) => events::refuse(problem),
         });
     }
 
-    let report = cluster_report(&node?).await?;
+    let credentials = Credentials::of(&request);
+    let mut report = cluster_report(&node?).await?;
+    let rights = shared.access.rights(&credentials);
+    report.permissions = Some(rights.map(|right| right.to_string()).collect());
     Ok(Reply(report).into_response())
 }
 
@@ -223,6 +232,7 @@ async fn cluster_report(node: &Node) -> Result<wire::ClusterReport, Problem> {
     history.sort_by_key(|event| event.time_ms);
 
     Ok(wire::ClusterReport {
+        permissions: None,
         verdict,
         reason,
         time_ms: unix_ms(report.time),

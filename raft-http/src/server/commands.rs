@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::response::{AppendHeaders, IntoResponse};
 use http::StatusCode;
 use http::header::CONNECTION;
@@ -13,7 +13,8 @@ use raft_actor::{Committed, OpenSession, Propose, ProposeError, Raft};
 use serde::Deserialize;
 use utoipa_axum::routes;
 
-use super::node::{Cluster, Node};
+use super::budget::BYTES_PER_COMMAND;
+use super::node::{Cluster, Node, Shared};
 use super::request::{Body, Id, Nothing, Query, check_nesting, header, invalid, parse};
 use super::response::Reply;
 use super::routes::Routes;
@@ -118,7 +119,12 @@ fn to_wire(
     request_body(content((Json = "application/json"), ("application/octet-stream"))),
     responses((status = 200, description = "The command was applied", body = Applied)),
 )]
-async fn propose(node: Node, _: Query<Nothing>, body: Body) -> Result<Reply<Applied>, Problem> {
+async fn propose(
+    node: Node,
+    State(shared): State<Arc<Shared>>,
+    _: Query<Nothing>,
+    body: Body,
+) -> Result<Reply<Applied>, Problem> {
     let id = header(&body.headers, PROPOSAL_HEADER)?;
     let done_below = match header(&body.headers, DONE_BELOW_HEADER)?.map(str::parse) {
         None => 0,
@@ -134,6 +140,8 @@ async fn propose(node: Node, _: Query<Nothing>, body: Body) -> Result<Reply<Appl
 
     let cluster = node.cluster().await?;
     let (proposal, flag) = prepare(&node, cluster, command, id, done_below)?;
+    let _counted = body.replace_with(&shared, proposal.command_bytes())?;
+
     let outcome = node.pacing.run(node.raft.propose(proposal)).await;
     to_wire(&node, cluster, outcome, flag).map(Reply)
 }
@@ -150,6 +158,7 @@ async fn propose(node: Node, _: Query<Nothing>, body: Body) -> Result<Reply<Appl
 )]
 async fn propose_batch(
     node: Node,
+    State(shared): State<Arc<Shared>>,
     _: Query<Nothing>,
     body: Body,
 ) -> Result<impl IntoResponse, Problem> {
@@ -185,8 +194,11 @@ async fn propose_batch(
         .map(|item| (accept(&item), item.proposal))
         .collect();
 
+    let body_bytes = body.bytes.len();
+    let _counted = body.replace_with(&shared, waiting_bytes(&proposals, &accepted))?;
+
     let proposed = match position {
-        Some(position) => propose_at(&node, position, &proposals, body.bytes.len()).await?,
+        Some(position) => propose_at(&node, position, &proposals, body_bytes).await?,
         None => propose_in_parts(&node.raft, &proposals).await,
     };
 
@@ -228,6 +240,23 @@ async fn propose_batch(
         .any(|error| closes_connection(error.status));
     let close = must_close.then_some((CONNECTION, "close"));
     Ok((AppendHeaders(close), Reply(BatchResults { results })))
+}
+
+/// Returns the memory that a batch occupies while it waits. `accepted` has the result and the id of each command.
+fn waiting_bytes(
+    proposals: &[Propose],
+    accepted: &[(Result<RepeatFlag, Problem>, Option<String>)],
+) -> usize {
+    let mut bytes = proposals.iter().map(Propose::command_bytes).sum();
+    for (result, id) in accepted {
+        bytes += BYTES_PER_COMMAND;
+        bytes += id.as_ref().map_or(0, String::len);
+        bytes += result
+            .as_ref()
+            .err()
+            .map_or(0, |problem| problem.detail.len());
+    }
+    bytes
 }
 
 /// The position of a batch with the field `after` among the batches of its session.

@@ -29,6 +29,8 @@ pub struct HttpConfig {
     pub(super) access: Access,
     pub(super) tls: Option<(PathBuf, PathBuf)>,
     pub(super) client_ca: Option<(PathBuf, Vec<Right>)>,
+    /// A variable for the credentials that is set, but empty. The program can still supply credentials.
+    pub(super) empty_credential_variable: Option<&'static str>,
     pub(super) max_connections: usize,
     pub(super) idle_timeout: Duration,
     pub(super) keep_alive: Duration,
@@ -45,6 +47,7 @@ impl HttpConfig {
             access: Access::new(),
             tls: None,
             client_ca: None,
+            empty_credential_variable: None,
             max_connections: 4096,
             idle_timeout: Duration::from_secs(10),
             keep_alive: Duration::from_secs(120),
@@ -60,7 +63,8 @@ impl HttpConfig {
     }
 
     /// Serves `https` (TLS 1.2 and 1.3) with a certificate chain and its key, both PEM files. If the files change, new
-    /// connections use the new content, unless it is invalid or has expired.
+    /// connections use the new content, unless it is invalid or has expired. The server does not start if every user can
+    /// read the key.
     #[must_use]
     pub fn tls(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.tls = Some((certificate.into(), key.into()));
@@ -69,7 +73,7 @@ impl HttpConfig {
 
     /// Gives `rights` to clients with a certificate from the CA in the PEM file `ca`. This needs [`tls`](Self::tls).
     ///
-    /// Do not use the CA of the nodes: they accept every certificate of their CA as that of a peer.
+    /// The CA of the nodes is refused, because they accept every certificate of their CA as that of a peer.
     #[must_use]
     pub fn client_ca(
         mut self,
@@ -80,12 +84,12 @@ impl HttpConfig {
         self
     }
 
-    /// Sets the maximum number of connections. The default is 4,096. The server uses at most three quarters of the
-    /// process's limit of open files, so that the node can always open its own files.
+    /// Sets the maximum number of connections. The default is 4,096. The server leaves a part of the process's limit of open
+    /// files to the node: a limit of 1,024 allows 320 connections, and one of 6,144 allows 4,096.
     ///
     /// At the limit, a new connection replaces the one that has been idle longest. If no connection is idle, the new
     /// connection can make one request. Commands, queries and the log then answer `busy`, while health checks, metrics
-    /// and administration work.
+    /// and administration work. The node then has the warning `TooManyConnections`.
     #[must_use]
     pub fn max_connections(mut self, count: usize) -> Self {
         self.max_connections = count;
@@ -158,6 +162,17 @@ pub enum ServeError {
          without these flags uses `HttpConfig::tls` and `HttpConfig::access`"
     )]
     Unprotected(SocketAddr),
+    /// A [`router`](crate::router) has no tokens, and is not declared [insecure](Access::insecure).
+    #[error(
+        "a router cannot tell who its clients are, so all of them could read and change all data: give it tokens \
+         (`Access::token`, `Access::token_file`). If your application checks every request itself, use `Access::insecure`"
+    )]
+    UnprotectedRouter,
+    /// A variable for the credentials is set but empty, and the server has no other credentials. The value is its name.
+    #[error(
+        "{0} is set but empty, so the HTTP server would require no credentials: give it its value, or unset it"
+    )]
+    EmptyVariable(&'static str),
     /// A file with a certificate, a key or tokens cannot be used.
     #[error("cannot use {}: {why}", path.display())]
     #[non_exhaustive]

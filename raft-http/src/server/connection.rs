@@ -15,6 +15,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use raft_actor::LogRateLimiter;
+use raft_net::OwnerCheck;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep, timeout};
@@ -38,6 +39,8 @@ pub(super) struct Connections {
     pub(super) shared: Arc<Shared>,
     pub(super) router: Arc<OnceLock<Router>>,
     pub(super) starting_router: Router,
+    /// Set if the server serves only its own user and root.
+    pub(super) owner_check: Option<OwnerCheck>,
     pub(super) idle_timeout: Duration,
     pub(super) keep_alive: Duration,
     pub(super) log_limiter: Mutex<LogRateLimiter>,
@@ -104,6 +107,10 @@ impl Connections {
         mut peer: Peer,
         activity: Activity,
     ) {
+        if let Some(check) = self.owner_check {
+            peer.untrusted_user = check.check(&stream).err();
+        }
+
         let _ = stream.set_nodelay(true);
         platform::limit_unsent_bytes(&stream);
         let address = stream.peer_addr().ok();

@@ -6,7 +6,9 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
+use raft_actor::monitoring::HealthWarning;
 use tokio::task::{AbortHandle, Id, JoinSet};
+use tokio::time::Instant;
 
 use super::connection::Activity;
 
@@ -14,6 +16,8 @@ use super::connection::Activity;
 pub(super) const RESERVE_CONNECTIONS: usize = 64;
 /// A connection is replaced only after this much idle time. A busy client may have sent its next request already.
 const MIN_IDLE_TIME: Duration = Duration::from_millis(100);
+/// How long the warning lasts after the last connection beyond the limit. Refused clients try again within this time.
+const WARNING_HOLD: Duration = Duration::from_secs(30);
 
 /// See the [module](self). Dropping this value closes all connections.
 pub(super) struct ConnectionTasks {
@@ -23,6 +27,8 @@ pub(super) struct ConnectionTasks {
     activities: HashMap<Id, (AbortHandle, Activity)>,
     reserve: JoinSet<()>,
     reserve_oldest_first: VecDeque<AbortHandle>,
+    /// When a connection has last exceeded the limit.
+    exceeded_at: Option<Instant>,
 }
 
 impl ConnectionTasks {
@@ -33,11 +39,24 @@ impl ConnectionTasks {
             activities: HashMap::new(),
             reserve: JoinSet::new(),
             reserve_oldest_first: VecDeque::new(),
+            exceeded_at: None,
         }
     }
 
     pub(super) fn len(&self) -> usize {
         self.regular.len() + self.reserve.len()
+    }
+
+    pub(super) fn limit(&self) -> usize {
+        self.limit
+    }
+
+    /// Returns the warning if a connection has recently exceeded the limit.
+    pub(super) fn warning(&self) -> Option<HealthWarning> {
+        let is_recent = self
+            .exceeded_at
+            .is_some_and(|at| at.elapsed() < WARNING_HOLD);
+        is_recent.then(|| HealthWarning::too_many_connections(self.limit))
     }
 
     /// Whether another connection may be accepted. A connection that was replaced keeps its file descriptor until its
@@ -79,6 +98,11 @@ impl ConnectionTasks {
 
     /// Serves a connection beyond the limit. If the reserve is full, its oldest connection is closed.
     pub(super) fn spawn_in_reserve(&mut self, serving: impl Future<Output = ()> + Send + 'static) {
+        if self.warning().is_none() {
+            tracing::warn!("{}", HealthWarning::too_many_connections(self.limit));
+        }
+        self.exceeded_at = Some(Instant::now());
+
         let oldest_first = &mut self.reserve_oldest_first;
         oldest_first.retain(|task| !task.is_finished());
         oldest_first.push_back(self.reserve.spawn(serving));
@@ -110,5 +134,26 @@ impl ConnectionTasks {
         while self.len() > 0 {
             self.remove_next_ended().await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_warning_begins_beyond_the_limit_and_ends_later() {
+        let mut tasks = ConnectionTasks::new(1);
+        tasks.spawn(async {}, Activity::new());
+        assert_eq!(tasks.warning(), None);
+
+        tasks.spawn_in_reserve(async {});
+        assert_eq!(
+            tasks.warning(),
+            Some(HealthWarning::too_many_connections(1))
+        );
+
+        tasks.exceeded_at = Instant::now().checked_sub(WARNING_HOLD);
+        assert_eq!(tasks.warning(), None);
     }
 }

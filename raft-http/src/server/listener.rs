@@ -4,16 +4,17 @@
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
 use futures_util::future::select_all;
+use raft_actor::monitoring::HealthWarning;
+use raft_net::OwnerCheck;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::{self, Handle};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::access::{Peer, host_name};
 use super::connection::{Activity, Connections};
@@ -23,7 +24,7 @@ use super::platform;
 use super::tls::Tls;
 use super::{HttpConfig, ServeError, routes};
 
-/// How often the files and the metrics are updated while no connection opens or closes.
+/// How often the files are checked. The metrics and the warnings are updated at least as often.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long running requests may take when the server stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -32,7 +33,6 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Running {
     pub(super) addresses: Vec<SocketAddr>,
     pub(super) runtime: Handle,
-    pub(super) client_ca: Option<PathBuf>,
     /// All routes, once a node is attached.
     pub(super) router: Arc<OnceLock<Router>>,
     /// Closes when the server has stopped.
@@ -48,6 +48,11 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
     let mut access = config.access.clone();
     access.check()?;
     access.certificate_rights = config.client_ca.as_ref().map(|(_, rights)| rights.clone());
+    if !access.needs_credentials()
+        && let Some(variable) = config.empty_credential_variable
+    {
+        return Err(ServeError::EmptyVariable(variable));
+    }
     let tls = Tls::load(&config)?;
 
     let mut addresses = look_up(&config.address).map_err(failed)?;
@@ -80,14 +85,22 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
     let port = addresses.first().map_or(0, SocketAddr::port);
     let url = format!("{scheme}://{host}:{port}");
     access.own_host = host;
-    let shared = Shared::new(access, Some(url));
-    shared.set_certificate_warnings(tls.as_ref().map(Tls::warnings).unwrap_or_default());
+    let owner_check = if access.is_local_only() {
+        OwnerCheck::if_supported()
+    } else {
+        None
+    };
+
+    let client_ca = tls.as_ref().and_then(Tls::client_ca);
+    let shared = Shared::new(access, Some(url), client_ca);
+    shared.set_listener_warnings(tls.as_ref().map(Tls::warnings).unwrap_or_default());
 
     let router = Arc::new(OnceLock::new());
     let connections = Arc::new(Connections {
         starting_router: routes::router(&shared, None),
         shared: Arc::clone(&shared),
         router: Arc::clone(&router),
+        owner_check,
         idle_timeout: config.idle_timeout,
         keep_alive: config.keep_alive,
         log_limiter: Mutex::default(),
@@ -133,7 +146,6 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
     let running = Running {
         addresses,
         runtime,
-        client_ca: config.client_ca.map(|(path, _)| path),
         router,
         finished,
     };
@@ -169,9 +181,19 @@ fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpSocket>> {
     }
 }
 
+/// Returns how many of the process's open files the connections may use.
+///
+/// A state in RocksDB can use a quarter of them. The log's tables can use an eighth, up to 128, and the node's other files
+/// and connections twice as many as the log.
+fn share_of_open_files(files: u64) -> u64 {
+    let state = files / 4;
+    let log = (files / 8).min(128);
+    files - state - 3 * log
+}
+
 fn connection_limit(configured: usize) -> usize {
     if let Some(files) = platform::open_files_limit() {
-        let possible = usize::try_from(files / 4 * 3)
+        let possible = usize::try_from(share_of_open_files(files))
             .unwrap_or(usize::MAX)
             .saturating_sub(RESERVE_CONNECTIONS);
         if possible < configured {
@@ -194,20 +216,22 @@ async fn accept(
     let shared = &connections.shared;
     let mut stop = shared.stop.subscribe();
     let mut tasks = ConnectionTasks::new(limit);
+    let mut checks = interval(CHECK_INTERVAL);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     loop {
-        publish_state(shared, tasks.len(), limit, tls.as_ref());
+        publish_state(shared, &tasks, tls.as_ref());
 
         let has_room = tasks.has_room();
         let accepting = select_all(listeners.iter().map(|listener| Box::pin(listener.accept())));
         let accepted = tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => break,
-            () = tasks.remove_next_ended() => continue,
-            () = sleep(CHECK_INTERVAL) => {
-                reload_files(shared, tls.as_mut());
+            _ = checks.tick() => {
+                check_files(shared, tls.as_mut());
                 continue;
             }
+            () = tasks.remove_next_ended() => continue,
             (accepted, ..) = accepting, if has_room => accepted,
         };
 
@@ -224,11 +248,12 @@ async fn accept(
         let is_over_limit = !tasks.make_room();
         let peer = Peer {
             is_loopback: address.ip().to_canonical().is_loopback(),
+            untrusted_user: None,
             certificate: None,
             is_over_limit,
         };
         let activity = Activity::new();
-        let acceptor = tls.as_mut().map(Tls::acceptor);
+        let acceptor = tls.as_mut().map(|tls| tls.acceptor(shared.node_ca()));
         let serving = Arc::clone(&connections).serve(stream, acceptor, peer, activity.clone());
 
         if is_over_limit {
@@ -242,27 +267,30 @@ async fn accept(
     let _ = timeout(SHUTDOWN_TIMEOUT, tasks.wait_for_all()).await;
 }
 
-/// Updates the metrics of the server, and the warnings about its certificate.
-fn publish_state(shared: &Shared, connections: usize, limit: usize, tls: Option<&Tls>) {
+/// Updates the metrics and the warnings of the server.
+fn publish_state(shared: &Shared, tasks: &ConnectionTasks, tls: Option<&Tls>) {
     let Some(metrics) = shared.metrics() else {
         return;
     };
-    metrics.set("raft_http_connections", connections as u64);
-    metrics.set("raft_http_connections_limit", limit as u64);
+    metrics.set("raft_http_connections", tasks.len() as u64);
+    metrics.set("raft_http_connections_limit", tasks.limit() as u64);
 
+    let mut warnings: Vec<HealthWarning> = tasks.warning().into_iter().collect();
     if let Some(tls) = tls {
         metrics.set(
             "raft_http_certificate_expiry_timestamp_seconds",
             tls.expiry(),
         );
-        shared.set_certificate_warnings(tls.warnings());
+        warnings.extend(tls.warnings());
     }
+    shared.set_listener_warnings(warnings);
 }
 
 /// Reads the certificate and the tokens again if their files have changed. So an idle server also warns of a bad file.
-fn reload_files(shared: &Shared, tls: Option<&mut Tls>) {
+fn check_files(shared: &Shared, tls: Option<&mut Tls>) {
     if let Some(tls) = tls {
-        tls.reload();
+        tls.reload(shared.node_ca());
+        tls.check_exposure();
     }
     if let Some(file) = &shared.access.token_file {
         file.tokens(false);

@@ -102,20 +102,23 @@ pub async fn serve(
 /// ```
 ///
 /// A router does not see the connections, so your application must provide TLS, limit the number of connections, and
-/// close those that send their headers or read their responses too slowly. It also does not know where a request comes
-/// from, unless the application supplies `ConnectInfo<SocketAddr>`: **without tokens, anyone who reaches the
-/// application has all permissions**. Event streams end when the node stops, so stop the node before a graceful
-/// shutdown of the application.
+/// close those that send their headers or read their responses too slowly. It also cannot tell the host or the user of a
+/// client, so `access` needs tokens. If your application checks every request itself, use [`Access::insecure`] instead.
+/// Event streams end when the node stops, so stop the node before a graceful shutdown of the application.
 ///
 /// # Errors
-/// [`ServeError`] if `access` is invalid, or the node has ended.
+/// [`ServeError`] if `access` is invalid or has no protection, or the node has ended.
 pub async fn router(
     node: impl Into<NodeHandle>,
     api: Api,
     access: Access,
 ) -> Result<Router, ServeError> {
     access.check()?;
-    let shared = Shared::new(access, None);
+    if access.is_local_only() {
+        return Err(ServeError::UnprotectedRouter);
+    }
+
+    let shared = Shared::new(access, None, None);
     Node::attach(&shared, node.into(), api).await
 }
 
@@ -160,17 +163,11 @@ impl Server {
     /// Starts to serve `node`, which is a `Raft`, a `TypedRaft` or an `Addr<RaftActor>`.
     ///
     /// # Errors
-    /// [`ServeError::Node`] if the node has ended, or the server already has a node.
+    /// [`ServeError::Node`] if the node has ended, or the server already has a node. [`ServeError::File`] if the node
+    /// would accept the certificates of the [clients](HttpConfig::client_ca).
     pub async fn attach(&self, node: impl Into<NodeHandle>, api: Api) -> Result<(), ServeError> {
         let router = Node::attach(&self.shared, node.into(), api).await?;
         let _ = self.running.router.set(router);
-
-        let node_ca = self.shared.node().ok().and_then(|node| node.raft.tls_ca());
-        if let Some(client_ca) = &self.running.client_ca
-            && let Some(node_ca) = node_ca
-        {
-            tls::warn_if_shared(client_ca, node_ca);
-        }
 
         let shared = Arc::clone(&self.shared);
         self.running.runtime.spawn(async move {

@@ -1,7 +1,8 @@
 //! The node that a server serves, and the ids that name its cluster.
 
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use actix::Addr;
 use axum::Router;
@@ -15,7 +16,7 @@ use raft_actor::{LogIndex, NodeId, Raft, RaftActor, StateMachine, TypedRaft};
 use tokio::sync::{Semaphore, watch};
 
 use super::budget::MAX_BUFFERED_BYTES;
-use super::{Access, Api, ServeError, health, routes};
+use super::{Access, Api, ServeError, health, routes, tls};
 use crate::wire::{Code, Problem};
 
 /// The number of digits of the cluster id with which positions and sessions begin.
@@ -69,20 +70,27 @@ pub(super) struct Shared {
     pub(super) body_budget: Arc<Semaphore>,
     /// Set until the startup code of a service has finished. Meanwhile, the server answers only operators.
     pub(super) is_preparing: AtomicBool,
-    /// The warnings about the certificates for HTTPS, which the node reports among its own.
-    certificate_warnings: Arc<Mutex<Vec<HealthWarning>>>,
+    /// The file of the CA for clients.
+    client_ca: Option<PathBuf>,
+    /// The warnings about the connections and the files for HTTPS, which the node reports among its own.
+    listener_warnings: Arc<Mutex<Vec<HealthWarning>>>,
     node: OnceLock<Node>,
 }
 
 impl Shared {
-    pub(super) fn new(access: Access, url: Option<String>) -> Arc<Self> {
+    pub(super) fn new(
+        access: Access,
+        url: Option<String>,
+        client_ca: Option<PathBuf>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             access,
             url,
             stop: watch::Sender::new(false),
             body_budget: Arc::new(Semaphore::new(MAX_BUFFERED_BYTES)),
             is_preparing: AtomicBool::new(false),
-            certificate_warnings: Arc::default(),
+            client_ca,
+            listener_warnings: Arc::default(),
             node: OnceLock::new(),
         })
     }
@@ -91,11 +99,18 @@ impl Shared {
         self.node.get().map(|node| &node.metrics)
     }
 
-    pub(super) fn set_certificate_warnings(&self, warnings: Vec<HealthWarning>) {
-        *self
-            .certificate_warnings
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = warnings;
+    pub(super) fn set_listener_warnings(&self, warnings: Vec<HealthWarning>) {
+        *raft_net::lock(&self.listener_warnings) = warnings;
+    }
+
+    /// Returns the CA file of the attached node.
+    pub(super) fn node_ca(&self) -> Option<&Path> {
+        self.node.get()?.raft.tls_ca()
+    }
+
+    /// Checks that no client of this server can pose as a node whose CA file is `node_ca`.
+    pub(super) fn check_client_ca(&self, node_ca: Option<&Path>) -> Result<(), ServeError> {
+        tls::check_separate(self.client_ca.as_deref(), node_ca)
     }
 
     pub(super) async fn check_prepared(&self) -> Result<(), Problem> {
@@ -169,6 +184,7 @@ impl Node {
             NodeHandle::Raft(raft) => raft,
             NodeHandle::Actor(actor) => Raft::from_addr(actor).await.map_err(|e| failed(&e))?,
         };
+        shared.check_client_ca(raft.tls_ca())?;
 
         if let Some(url) = &shared.url {
             raft.advertise_url(url);
@@ -176,7 +192,7 @@ impl Node {
         if let Some(file) = &shared.access.token_file {
             raft.add_warning_source(&file.warnings);
         }
-        raft.add_warning_source(&shared.certificate_warnings);
+        raft.add_warning_source(&shared.listener_warnings);
 
         api.restrict_to(&raft);
         let router = routes::router(shared, Some(&mut api));

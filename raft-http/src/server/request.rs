@@ -105,7 +105,7 @@ pub(super) struct Body {
     pub(super) is_json: bool,
     /// The headers of the request. The extractor `HeaderMap` would copy them.
     pub(super) headers: HeaderMap,
-    _counted: Counted,
+    counted: Counted,
 }
 
 impl FromRequest<Arc<Shared>> for Body {
@@ -176,13 +176,25 @@ impl Body {
             ));
         }
 
-        let (bytes, _counted) = receive(shared, source).await?;
+        let (bytes, counted) = receive(shared, source).await?;
         Ok(Self {
             bytes,
             is_json,
             headers: parts.headers,
-            _counted,
+            counted,
         })
+    }
+
+    /// Frees the body, and counts the `bytes` that were made of it in its place.
+    pub(super) fn replace_with(self, shared: &Shared, bytes: usize) -> Result<Counted, Problem> {
+        let mut counted = self.counted;
+        counted.grow_to(shared, bytes)?;
+        Ok(counted)
+    }
+
+    /// Counts the `bytes` that were made of the body, in addition to the body itself.
+    pub(super) fn count_also(&mut self, shared: &Shared, bytes: usize) -> Result<(), Problem> {
+        self.counted.grow_to(shared, self.bytes.len() + bytes)
     }
 
     /// Parses the body as JSON.

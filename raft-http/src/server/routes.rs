@@ -181,7 +181,13 @@ async fn guard(
     let has_token_file = shared.access.token_file.is_some();
     let revocable = has_token_file.then(|| Credentials::of(&request));
     let mut client = None;
-    let authorized = shared.access.authorize(&request, right, &mut client);
+    let authorized = match peer {
+        // Monitoring runs as a user of its own, and the metrics contain no data.
+        Some(peer) if group != Group::Metrics => peer.check_user(),
+        _ => Ok(()),
+    };
+    let authorized =
+        authorized.and_then(|()| shared.access.authorize(&request, right, &mut client));
 
     let response = match authorized.and(admitted) {
         Err(problem)

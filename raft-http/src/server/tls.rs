@@ -2,6 +2,7 @@
 //!
 //! Invariant: while the server keeps the previous content of its files, it checks them again, and has a warning.
 
+mod client_ca;
 mod replacement;
 mod validity;
 
@@ -10,8 +11,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use raft_actor::monitoring::HealthWarning;
-use raft_net::absolute_if_exists;
 use raft_net::pem::redact_path;
+use raft_net::{absolute_if_exists, exposure};
 use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
 use rustls::sign::SingleCertAndKey;
@@ -19,6 +20,7 @@ use rustls::{RootCertStore, ServerConfig};
 use tokio_rustls::TlsAcceptor;
 use x509_parser::parse_x509_certificate;
 
+pub(super) use self::client_ca::check_separate;
 use self::validity::ChainValidity;
 use super::platform::FileVersion;
 use super::{HttpConfig, ServeError};
@@ -33,6 +35,8 @@ pub(super) struct Tls {
     versions: Vec<Option<FileVersion>>,
     /// Since when the files have been unusable, and the latest error.
     failure: Option<(Instant, String)>,
+    /// Whether every user could read the key at the last check.
+    is_key_exposed: bool,
     loaded: Loaded,
 }
 
@@ -66,21 +70,32 @@ impl Tls {
             key: absolute_if_exists(&key),
             client_ca: client_ca.as_deref().map(absolute_if_exists),
         };
-        let versions = files.versions();
+        let versions = files.versions(None);
         let loaded = files.read()?;
-        files.warn_if_key_is_exposed();
+        exposure::check(&files.key).map_err(|why| ServeError::file(&files.key, why))?;
+
         Ok(Some(Self {
             files,
             versions,
             failure: None,
+            is_key_exposed: false,
             loaded,
         }))
     }
 
     /// Returns the acceptor for a new connection.
-    pub(super) fn acceptor(&mut self) -> TlsAcceptor {
-        self.reload();
+    pub(super) fn acceptor(&mut self, node_ca: Option<&Path>) -> TlsAcceptor {
+        self.reload(node_ca);
         self.loaded.acceptor.clone()
+    }
+
+    pub(super) fn client_ca(&self) -> Option<PathBuf> {
+        self.files.client_ca.clone()
+    }
+
+    /// Finds out whether every user can read the key. It stays in use, and is still [reloaded](exposure).
+    pub(super) fn check_exposure(&mut self) {
+        self.is_key_exposed = exposure::check(&self.files.key).is_err();
     }
 
     /// Returns the Unix time at which the server's own certificate expires.
@@ -101,22 +116,24 @@ impl Tls {
         {
             warnings.push(HealthWarning::unusable_file(error));
         }
+        if self.is_key_exposed {
+            warnings.push(HealthWarning::exposed_file(&self.files.key));
+        }
         warnings
     }
 
     /// Reads the files if they have changed, or were unusable. Until the files are valid, the previous certificates and
-    /// key stay in use.
-    pub(super) fn reload(&mut self) {
-        let versions = self.files.versions();
+    /// key stay in use. `node_ca` is the CA file of the attached node.
+    pub(super) fn reload(&mut self, node_ca: Option<&Path>) {
+        let versions = self.files.versions(node_ca);
         let has_changed = versions != self.versions;
         if !has_changed && self.failure.is_none() {
             return;
         }
         self.versions = versions;
 
-        match self.read_replacement() {
+        match self.read_replacement(node_ca) {
             Ok(loaded) => {
-                self.files.warn_if_key_is_exposed();
                 self.warn_of_locked_out_clients(&loaded);
                 self.loaded = loaded;
                 self.failure = None;
@@ -157,8 +174,10 @@ impl Tls {
 
     /// A start accepts an expired certificate, because the node can still serve its peers. But such a certificate must
     /// not replace a valid one.
-    fn read_replacement(&self) -> Result<Loaded, ServeError> {
+    fn read_replacement(&self, node_ca: Option<&Path>) -> Result<Loaded, ServeError> {
         let new = self.files.read()?;
+        check_separate(self.files.client_ca.as_deref(), node_ca)?;
+
         let now = SystemTime::now();
         if let Err(problem) = new.validity.check(now)
             && self.loaded.validity.check(now).is_ok()
@@ -188,34 +207,15 @@ pub(super) fn client_name(certificate: &CertificateDer<'_>) -> Arc<str> {
     "a certificate without a name".into()
 }
 
-/// Warns if a CA for clients has the key of a CA for nodes.
-pub(super) fn warn_if_shared(client_ca: &Path, node_ca: &Path) {
-    let keys = |path| -> Vec<_> {
-        read_cas(path)
-            .unwrap_or_default()
-            .iter()
-            .filter_map(|der| parse_x509_certificate(der).ok())
-            .map(|(_, certificate)| certificate.public_key().raw.to_vec())
-            .collect()
-    };
-
-    let node_keys = keys(node_ca);
-    if keys(client_ca).iter().any(|key| node_keys.contains(key)) {
-        tracing::warn!(
-            "the CA for HTTP clients, {}, is also the CA of the nodes, so every client can pose as a node: use a separate CA \
-             (--http-client-ca)",
-            client_ca.display()
-        );
-    }
-}
-
 impl Files {
-    fn versions(&self) -> Vec<Option<FileVersion>> {
-        [&self.certificate, &self.key]
-            .into_iter()
-            .chain(&self.client_ca)
-            .map(|path| FileVersion::of(path))
-            .collect()
+    /// Includes the nodes' CA file if it can conflict with that of the clients.
+    fn versions(&self, node_ca: Option<&Path>) -> Vec<Option<FileVersion>> {
+        let mut paths = vec![self.certificate.as_path(), self.key.as_path()];
+        if let Some(client_ca) = &self.client_ca {
+            paths.push(client_ca);
+            paths.extend(node_ca);
+        }
+        paths.into_iter().map(FileVersion::of).collect()
     }
 
     fn read(&self) -> Result<Loaded, ServeError> {
@@ -250,15 +250,5 @@ impl Files {
             chain,
             validity,
         })
-    }
-
-    fn warn_if_key_is_exposed(&self) {
-        if raft_net::is_readable_by_all(&self.key) {
-            tracing::warn!(
-                "every user of this machine can read the private key in {}: make sure that the node's user owns that \
-                 file, and run `chmod o-rw` on it",
-                self.key.display()
-            );
-        }
     }
 }

@@ -3,10 +3,11 @@
 //! Invariant: no error and no log line quotes the file, except for the names of tokens.
 
 mod line;
+mod set;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use axum::BoxError;
 use axum::body::Body;
@@ -14,49 +15,25 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::{StreamExt as _, stream};
 use http::header::CONTENT_TYPE;
 use raft_actor::monitoring::HealthWarning;
-use subtle::ConstantTimeEq as _;
+use raft_net::exposure;
 use tokio::time::timeout;
 
 use self::line::Line;
+pub(super) use self::set::{Token, TokenSet};
 use super::platform::FileVersion;
-use super::{Right, ServeError, events};
+use super::{ServeError, events};
 use crate::wire::Problem;
 
 /// Shorter tokens could be guessed.
 const MIN_TOKEN_LEN: usize = 16;
-/// How often a stream without events checks its token. For the same time after a change, an empty token file is assumed
-/// to be in the middle of a write.
+/// How often a stream without events checks its token, and how often a file that seems unchanged is checked. For the same
+/// time after a change, an empty token file is assumed to be in the middle of a write.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-#[derive(Clone)]
-pub(super) struct Token {
-    pub(super) name: Arc<str>,
-    pub(super) secret: String,
-    pub(super) rights: Vec<Right>,
-}
-
-impl Token {
-    /// Compares in constant time. Quotes around either token are ignored: shells and files of variables differ in
-    /// whether they remove them.
-    pub(super) fn matches(&self, given: &str) -> bool {
-        unquote(&self.secret).ct_eq(unquote(given)).into()
-    }
-}
 
 fn unquote(token: &str) -> &[u8] {
     match token.as_bytes() {
         [b'"', inner @ .., b'"'] | [b'\'', inner @ .., b'\''] => inner,
         whole => whole,
-    }
-}
-
-pub(super) fn check(tokens: &[Token]) -> Result<(), ServeError> {
-    let is_valid = |secret: &str| {
-        secret.len() >= MIN_TOKEN_LEN && secret.bytes().all(|byte| byte.is_ascii_graphic())
-    };
-    match tokens.iter().position(|token| !is_valid(&token.secret)) {
-        Some(index) => Err(ServeError::Token(index + 1)),
-        None => Ok(()),
     }
 }
 
@@ -66,14 +43,15 @@ pub(super) struct TokenFile {
     /// Set when the server starts, so that the program can change its working directory afterwards.
     absolute_path: OnceLock<PathBuf>,
     loaded: Mutex<Loaded>,
-    /// The warning about the file, which the node reports among its own.
+    /// The warnings about the file, which the node reports among its own.
     pub(super) warnings: Arc<Mutex<Vec<HealthWarning>>>,
 }
 
 #[derive(Default)]
 struct Loaded {
     version: Option<FileVersion>,
-    tokens: Arc<[Token]>,
+    checked_at: Option<Instant>,
+    tokens: Arc<TokenSet>,
     /// Why the file could not be reloaded. While this is set, the tokens come from an earlier version of the file.
     error: Option<String>,
     /// When the file was first found empty, although the time of its last change was still that of `version`.
@@ -122,6 +100,7 @@ impl TokenFile {
         if tokens.is_empty() {
             return Err(self.no_token_error());
         }
+        exposure::check(self.path()).map_err(|why| ServeError::file(self.path(), why))?;
 
         self.absolute_path
             .get_or_init(|| raft_net::absolute_if_exists(&self.configured_path));
@@ -133,14 +112,20 @@ impl TokenFile {
     }
 
     /// Returns the current tokens. With `force`, the file is read even if it seems unchanged.
-    pub(super) fn tokens(&self, force: bool) -> Arc<[Token]> {
+    pub(super) fn tokens(&self, force: bool) -> Arc<TokenSet> {
         let mut loaded = self.lock();
         let version = FileVersion::of(self.path());
         let is_being_written = loaded.is_being_written(version);
 
-        // On Windows, correcting the permissions of a file does not change its version.
-        let may_have_changed = version != loaded.version || loaded.error.is_some();
-        if force || (may_have_changed && !is_being_written) {
+        // The version does not show the permissions of the file's folders, nor on Windows those of the file.
+        let is_check_due = loaded
+            .checked_at
+            .is_none_or(|at| at.elapsed() >= CHECK_INTERVAL);
+        let may_have_changed =
+            version != loaded.version || (is_check_due && loaded.error.is_some());
+        let must_read = force || (may_have_changed && !is_being_written);
+
+        if must_read {
             loaded.version = version;
             loaded.truncated_at = None;
             match self.read() {
@@ -160,10 +145,11 @@ impl TokenFile {
                     }
                 }
             }
+        }
 
-            let warning = self.warning(&loaded);
-            *self.warnings.lock().unwrap_or_else(PoisonError::into_inner) =
-                warning.into_iter().collect();
+        if must_read || is_check_due {
+            loaded.checked_at = Some(Instant::now());
+            self.publish_warnings(&loaded);
         }
 
         Arc::clone(&loaded.tokens)
@@ -177,17 +163,22 @@ impl TokenFile {
         ServeError::file(self.path(), "it contains no token")
     }
 
-    fn warning(&self, loaded: &Loaded) -> Option<HealthWarning> {
-        match &loaded.error {
+    fn publish_warnings(&self, loaded: &Loaded) {
+        let content = match &loaded.error {
             Some(error) => Some(HealthWarning::tokens_not_reloaded(error)),
             None if loaded.tokens.is_empty() => Some(HealthWarning::unusable_file(
                 &self.no_token_error().to_string(),
             )),
             None => None,
-        }
+        };
+        let exposed = exposure::check(self.path())
+            .err()
+            .map(|_| HealthWarning::exposed_file(self.path()));
+
+        *raft_net::lock(&self.warnings) = content.into_iter().chain(exposed).collect();
     }
 
-    fn read(&self) -> Result<Arc<[Token]>, ServeError> {
+    fn read(&self) -> Result<Arc<TokenSet>, ServeError> {
         let failed = |why: String| ServeError::file(redact_path(self.path()), why);
         let text =
             raft_net::text_file::read(self.path()).map_err(|error| failed(error.to_string()))?;
@@ -202,41 +193,39 @@ impl TokenFile {
                 Line::parse(line, number).map_err(|why| failed(format!("line {number} {why}")))
             })
             .collect::<Result<Vec<_>, _>>()?;
-        let tokens: Arc<[_]> = lines.iter().map(|line| line.token.clone()).collect();
-        check(&tokens).map_err(|error| failed(error.to_string()))?;
 
-        self.log_warnings(&lines);
-        Ok(tokens)
+        let mut tokens = TokenSet::default();
+        for line in &lines {
+            tokens.push(line.token.clone());
+        }
+        tokens.check().map_err(|error| failed(error.to_string()))?;
+
+        self.log_warnings(&lines, &tokens);
+        Ok(Arc::new(tokens))
     }
 
     /// Logs the mistakes in the file that do not prevent its use.
-    fn log_warnings(&self, lines: &[Line]) {
+    fn log_warnings(&self, lines: &[Line], tokens: &TokenSet) {
         let path = self.path().display();
         if lines.is_empty() {
             tracing::warn!(
                 "{path} contains no token: the server accepts none from it, and cannot start with it"
             );
         }
-        if raft_net::is_readable_by_all(self.path()) {
-            tracing::warn!(
-                "every user of this machine can read the tokens in {path}: make sure that the node's user owns that file, and run `chmod o-rw` on it"
-            );
-        }
 
-        for (count, line) in lines.iter().enumerate() {
+        for line in lines {
             for doubt in &line.doubts {
                 tracing::warn!("in {path}, line {} {doubt}", line.number);
             }
 
             let token = &line.token;
-            if let Some(first) = lines[..count]
-                .iter()
-                .find(|it| it.token.matches(&token.secret))
+            if let Some(first) = tokens.matching(&token.secret).next()
+                && !Arc::ptr_eq(&first.name, &token.name)
             {
                 tracing::warn!(
                     "in {path}, {} is the same as {}, so it has the permissions of both: give each its own token",
                     token.name,
-                    first.token.name
+                    first.name
                 );
             }
         }
@@ -302,6 +291,24 @@ pub(super) fn end_when_revoked(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_invalid_file_is_read_again_only_after_a_change_or_a_second() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "not a token").unwrap();
+        let tokens = TokenFile::new(file.path().to_owned());
+        tokens.tokens(false);
+
+        // Only reading the file would replace this error.
+        let is_read_with = |checked_at| {
+            tokens.lock().error = Some(String::new());
+            tokens.lock().checked_at = checked_at;
+            tokens.tokens(false);
+            tokens.lock().error != Some(String::new())
+        };
+        assert!(!is_read_with(Some(Instant::now() + test_support::TIMEOUT)));
+        assert!(is_read_with(Instant::now().checked_sub(CHECK_INTERVAL)));
+    }
 
     #[test]
     fn an_empty_file_with_its_old_time_revokes_the_tokens_only_if_it_stays_empty() {

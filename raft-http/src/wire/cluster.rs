@@ -137,6 +137,9 @@ wire_types! {
         pub comparison: Option<Comparison>,
         /// The time since that comparison.
         pub comparison_age_ms: Option<u64>,
+        /// The permissions of the client that has asked: `read`, `write` and `admin`. The reports of a stream lack them.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub permissions: Option<Vec<String>>,
         /// The upper limits of the buckets in `latency_counts`.
         pub latency_limits_ms: Vec<f64>,
         /// The newest 32 events of each kind, the oldest first.

@@ -1,11 +1,9 @@
 //! Authentication and rights of clients, and the checks of `Origin` and `Host`.
 
-use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use raft_http::axum::extract::ConnectInfo;
-use raft_http::axum::{Extension, Router, routing::post};
+use raft_http::axum::{Router, routing::post};
 use raft_http::{Access, Api, HttpConfig, Right, ServeError, Server};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -13,8 +11,9 @@ use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::support::{Answer, Http, Served};
+use test_support::write_private;
 
-const OPEN_PATHS: [&str; 4] = ["/livez", "/readyz", "/leader", "/v1/openapi.json"];
+pub(crate) const OPEN_PATHS: [&str; 4] = ["/livez", "/readyz", "/leader", "/v1/openapi.json"];
 
 fn token(right: &str) -> String {
     format!("secret-token-for-{right}")
@@ -165,20 +164,24 @@ async fn a_public_address_needs_protection() {
 }
 
 #[tokio::test]
-async fn other_hosts_have_rights_only_on_a_trusted_network() {
+async fn a_router_needs_tokens_or_an_application_that_checks_its_clients() {
     let cluster = Served::plain(1).await;
-    for (is_trusted, status) in [(false, 403), (true, 200)] {
-        let api = Api::new().routes(
-            Right::Write,
-            Router::new().route("/own", post(async || "own")),
-        );
-        let routes = raft_http::router(cluster.raft(1), api, Access::new().insecure(is_trusted))
-            .await
-            .unwrap();
-        let app = routes.layer(Extension(ConnectInfo(SocketAddr::from((
-            [192, 0, 2, 1],
-            1,
-        )))));
+    let router = |access| {
+        let own = Router::new().route("/own", post(async || "own"));
+        raft_http::router(
+            cluster.raft(1),
+            Api::new().routes(Right::Write, own),
+            access,
+        )
+    };
+    let refused = router(Access::new()).await;
+    assert!(matches!(refused, Err(ServeError::UnprotectedRouter)));
+
+    for (access, status) in [
+        (Access::new().token(token("write"), [Right::Write]), 401),
+        (Access::new().insecure(true), 200),
+    ] {
+        let app = router(access).await.unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let http = Http::new(listener.local_addr().unwrap());
         tokio::spawn(raft_http::axum::serve(listener, app).into_future());
@@ -205,7 +208,7 @@ fn issue(ca: &Ca) -> (rcgen::Certificate, KeyPair) {
 pub(crate) fn write_certificate(ca: &Ca, folder: &Path) {
     let (certificate, key) = issue(ca);
     std::fs::write(folder.join("pem"), certificate.pem()).unwrap();
-    std::fs::write(folder.join("key"), key.serialize_pem()).unwrap();
+    write_private(folder.join("key"), key.serialize_pem());
 }
 
 /// Makes a request over TLS 1.2, with a certificate from `client_ca` if there is one.

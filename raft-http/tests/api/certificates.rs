@@ -381,26 +381,6 @@ async fn a_file_without_tokens_causes_a_warning_even_with_its_old_time_and_size(
     raft.shutdown().await.unwrap();
 }
 
-#[cfg(unix)]
-#[tokio::test]
-async fn a_key_that_every_user_can_read_is_logged() {
-    use std::os::unix::fs::PermissionsExt as _;
-
-    use crate::operation::log;
-
-    log();
-    let files = Files::new();
-    let key = files.path("key");
-    let warning = format!("can read the private key in {}", key.display());
-
-    for (mode, is_logged) in [(0o640, false), (0o644, true)] {
-        std::fs::set_permissions(&key, std::fs::Permissions::from_mode(mode)).unwrap();
-        let config = HttpConfig::new("127.0.0.1:0").tls(files.path("https"), &key);
-        Server::bind(config).unwrap().shutdown().await;
-        assert_eq!(log().contains(&warning), is_logged);
-    }
-}
-
 #[tokio::test]
 async fn relative_paths_keep_their_files_when_the_working_directory_changes() {
     use test_support::process::{assert_passes, child_command, is_child};

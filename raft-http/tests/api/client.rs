@@ -461,11 +461,10 @@ async fn the_client_authenticates_without_revealing_its_token() {
         let params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
         let key = KeyPair::generate().unwrap();
         std::fs::write(file(&format!("{name}.ca")), ca.pem()).unwrap();
-        std::fs::write(
+        test_support::write_private(
             file(name),
             params.signed_by(&key, &ca).unwrap().pem() + &key.serialize_pem(),
-        )
-        .unwrap();
+        );
     }
     let cluster = Served::plain_with(1, |config| {
         let config = config.access(Access::new().token("secret-of-a-writer", [Right::Write]));

@@ -429,7 +429,7 @@ async fn an_actor_can_be_served_and_outlives_its_server() {
 #[tokio::test]
 async fn the_router_works_below_a_prefix() {
     let cluster = Served::plain(1).await;
-    let routes = raft_http::router(cluster.raft(1), Api::new(), Access::new())
+    let routes = raft_http::router(cluster.raft(1), Api::new(), Access::new().insecure(true))
         .await
         .unwrap();
     let app = Router::new()

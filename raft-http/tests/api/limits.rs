@@ -9,7 +9,10 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::support::{Http, PATIENCE, SHORT_TIMEOUT, Served, eventually, in_time, patient_cluster};
+use crate::operation::log;
+use crate::support::{
+    Http, PATIENCE, SHORT_TIMEOUT, Served, eventually, in_time, patient_cluster, warning,
+};
 
 pub(crate) const MIB: usize = 1 << 20;
 
@@ -103,6 +106,51 @@ async fn unfinished_large_requests_do_not_block_small_ones() {
     eventually(async || (large().await == "HTTP/1.1 200").then_some(())).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn small_requests_that_wait_count_with_all_their_commands_and_queries() {
+    let batch = json!({"commands": vec![json!({"command": 1}); 1000]}).to_string();
+    let queries = "1\n".repeat(256);
+
+    for (path, content_type, body, count) in [
+        ("/v1/batches", "application/json", batch, 60),
+        ("/v1/queries", "application/x-ndjson", queries, 1100),
+    ] {
+        assert!(body.len() < 16 << 10, "the body alone does not count");
+        let nodes = patient_cluster(2)
+            .start_with(Padding::default)
+            .await
+            .unwrap();
+        let api = || Api::of::<Padding>().queries(|_: &Padding, _: u8| ());
+        let cluster = Served::serve(nodes, 1, api, |config| config).await;
+        let http = cluster.http(1).with("content-type", content_type);
+        http.send("POST", path, body.clone()).await.ok();
+
+        // Without a majority, the requests wait.
+        cluster.raft(2).shutdown().await.unwrap();
+        let mut requests = tokio::task::JoinSet::new();
+        for _ in 0..count {
+            let http = http.clone();
+            let body = body.clone();
+            requests.spawn(async move { http.send("POST", path, body).await });
+        }
+
+        // Some batches can fail earlier, at the node's own limit.
+        let refused = loop {
+            let answer = requests.join_next().await.expect("a refusal").unwrap();
+            if answer.status != 200 {
+                break answer.problem(503, "busy", "none");
+            }
+        };
+        assert!(
+            refused["detail"]
+                .as_str()
+                .unwrap()
+                .contains("too many large requests"),
+            "{refused}"
+        );
+    }
+}
+
 /// Responds to each command with the number of bytes that it names.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Padding;
@@ -118,6 +166,7 @@ impl SimpleStateMachine for Padding {
 
 #[tokio::test]
 async fn at_the_connection_limit_clients_are_refused_and_operators_are_served() {
+    log();
     let cluster = Served::plain_with(1, |config| config.max_connections(10)).await;
     let http = cluster.http(1);
     let mut busy = Vec::new();
@@ -131,6 +180,10 @@ async fn at_the_connection_limit_clients_are_refused_and_operators_are_served() 
     http.post("/v1/commands", json!(1))
         .await
         .problem(503, "busy", "none");
+    let text = eventually(async || warning(&cluster.raft(1), "TooManyConnections").await).await;
+    assert!(text.contains("all its 10 connections"), "{text}");
+    assert!(log().contains(&text));
+
     let mut silent = Vec::new();
     for _ in 0..100 {
         silent.push(TcpStream::connect(&http.address).await.unwrap());

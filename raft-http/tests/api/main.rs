@@ -12,6 +12,8 @@ mod dashboard;
 mod effects;
 #[cfg(feature = "cli")]
 mod exit_code;
+#[cfg(unix)]
+mod exposure;
 mod limits;
 mod log;
 mod offered;
@@ -26,3 +28,5 @@ mod retries;
 mod service;
 mod support;
 mod typed_log;
+#[cfg(target_os = "linux")]
+mod users;

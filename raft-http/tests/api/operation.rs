@@ -1,12 +1,9 @@
 //! What operators see and change: metrics, the log, and the file of tokens.
 
 use std::io::Read as _;
-use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
-use raft_actor::{Config, MemoryDisk, NodeId};
-use raft_http::{Access, Api, HttpConfig, Right};
-use rcgen::{CertificateParams, KeyPair};
+use raft_http::{Access, Right};
 use serde_json::json;
 
 use crate::access::{https, new_ca, write_certificate};
@@ -100,7 +97,7 @@ async fn a_changed_file_of_tokens_applies_at_once_and_ends_revoked_streams() {
         let lines = names
             .iter()
             .map(|name| format!("{name}: read,write the-long-token-of-{name}\n"));
-        std::fs::write(&file, lines.collect::<String>()).unwrap();
+        test_support::write_private(&file, lines.collect::<String>());
     };
     write(&["old", "kept"]);
     let cluster =
@@ -143,44 +140,21 @@ async fn a_changed_file_of_tokens_applies_at_once_and_ends_revoked_streams() {
 }
 
 #[tokio::test]
-async fn certificates_have_an_expiry_and_a_name_and_the_ca_of_the_nodes_causes_a_warning() {
+async fn certificates_have_an_expiry_and_a_name() {
     log();
     let folder = tempfile::tempdir().unwrap();
     let ca = new_ca();
     let file = |name| folder.path().join(name);
     write_certificate(&ca, folder.path());
-    let key = KeyPair::generate().unwrap();
-    let node = CertificateParams::new(["node-1".to_owned()])
-        .unwrap()
-        .signed_by(&key, &ca);
-    std::fs::write(file("node.pem"), node.unwrap().pem()).unwrap();
-    let key_file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&key_file, key.serialize_pem()).unwrap();
-    for (name, ca) in [("ca", &ca), ("copy", &ca), ("other", &new_ca())] {
-        std::fs::write(file(name), ca.pem()).unwrap();
-    }
-    let config = Config::new(NodeId(1))
-        .peers([(NodeId(1), "127.0.0.1:1")])
-        .listen("127.0.0.1:0");
-    let config =
+    std::fs::write(file("ca"), ca.pem()).unwrap();
+    let cluster = Served::plain_with(1, |config| {
         config
-            .memory(MemoryDisk::new())
-            .tls(file("ca"), file("node.pem"), key_file.path());
-    let raft = raft_actor::Raft::start(config).await.unwrap();
-    let serve = async |client_ca: &Path| {
-        let config = HttpConfig::new("127.0.0.1:0")
             .tls(file("pem"), file("key"))
-            .client_ca(client_ca, [Right::Admin]);
-        raft_http::serve(config, &raft, Api::new()).await.unwrap()
-    };
-    serve(&file("other")).await.shutdown().await;
-    assert!(!log().contains(file("other").to_str().unwrap()));
-    let http = crate::support::Http::new(serve(&file("copy")).await.addresses()[0]);
-    assert_logged(&[
-        "WARN",
-        file("copy").to_str().unwrap(),
-        "is also the CA of the nodes",
-    ]);
+            .client_ca(file("ca"), [Right::Admin])
+    })
+    .await;
+    let http = cluster.http(1);
+    let raft = cluster.raft(1);
 
     https(&http, &ca, Some(&ca), "/v1/admin/node")
         .await

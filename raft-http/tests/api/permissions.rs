@@ -27,7 +27,7 @@ async fn serve(access: Access, api: impl Fn() -> Api) -> Served {
 
 /// Starts a node whose token file gives [`TOKEN`] the permission `read`.
 async fn serve_with_token_file(file: &Path, api: impl Fn() -> Api) -> Served {
-    fs::write(file, format!("read {TOKEN}")).unwrap();
+    test_support::write_private(file, format!("read {TOKEN}"));
 
     serve(Access::new().token_file(file), api).await
 }

@@ -380,7 +380,11 @@ impl FaultyProxy {
     async fn new(cluster: &Served, seed: u64) -> Self {
         let mut nodes = Vec::new();
         for id in 1..=3 {
-            let router = raft_http::router(cluster.raft(id), counters_api(), Access::new());
+            let router = raft_http::router(
+                cluster.raft(id),
+                counters_api(),
+                Access::new().insecure(true),
+            );
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             nodes.push(Http::new(listener.local_addr().unwrap()));
             tokio::spawn(axum::serve(listener, router.await.unwrap()).into_future());

@@ -255,3 +255,10 @@ impl Http {
 pub(crate) fn eventually<T>(attempt: impl AsyncFnMut() -> Option<T>) -> impl Future<Output = T> {
     wait_for(std::panic::Location::caller(), attempt)
 }
+
+/// Returns the text of the node's health warning of this kind, if it has one.
+pub(crate) async fn warning(raft: &Raft, kind: &str) -> Option<String> {
+    let warnings = raft.health().await.unwrap().warnings;
+    let found = warnings.iter().find(|warning| warning.kind() == kind)?;
+    Some(found.to_string())
+}

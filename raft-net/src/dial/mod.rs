@@ -140,6 +140,14 @@ pub(crate) async fn connect_peer(
         let hello = local.handshake_info(peer).encode(purpose.hello(), limits);
         write_frame(&mut stream, hello).await?;
         let theirs = read_welcome(&mut stream, &mut decoder).await?;
+
+        // Any user can listen at the port of a node that is down. A socket has an owner only once it is accepted, which
+        // the welcome shows.
+        if let Some(check) = local.owner_check()
+            && remote.is_some_and(|remote| remote.ip().to_canonical().is_loopback())
+        {
+            check.check_node(&stream)?;
+        }
         send_confirm(&mut stream, theirs.extra.nonce, limits).await?;
 
         let side = Side::Dialled(peer);

@@ -25,7 +25,9 @@ use crate::tls::{TlsHandshakeError, refusal_without_tls};
 use crate::transport::close::CloseHandle;
 use crate::transport::in_process::{IN_PROCESS_ADDRESS, InProcessListener};
 use crate::transport::stream::{Stream, begins_with_tls};
-use crate::{DecodeError, DisconnectReason, FrameDecoder, FrameKind, Limits, Refusal, Tls};
+use crate::{
+    DecodeError, DisconnectReason, FrameDecoder, FrameKind, Limits, OwnerCheck, Refusal, Tls,
+};
 
 /// How long to wait after `accept` has failed, for example because there are too many open files.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -172,8 +174,8 @@ pub(super) enum FirstFrame {
     Inquiry(Response),
 }
 
-/// Completes the TLS handshake if this node uses TLS, and reads the first frame. If it is an inquiry, this also waits
-/// for the response. The caller sets a deadline.
+/// Completes the TLS handshake if this node uses TLS, reads the first frame, and checks its sender's user. If the frame is
+/// an inquiry, this also waits for the response. The caller sets a deadline.
 ///
 /// `slot` holds the stream whenever frames can be sent on it. It is `None` during a TLS handshake and after a failed
 /// TLS handshake.
@@ -181,6 +183,7 @@ pub(super) async fn read_first_frame<'a>(
     slot: &'a mut Option<Stream>,
     decoder: &mut FrameDecoder,
     tls: Option<&Tls>,
+    owner_check: Option<OwnerCheck>,
     inquiries: &InquiryDispatcher,
     remote: SocketAddr,
 ) -> Result<(&'a mut Stream, FirstFrame), HandshakeError> {
@@ -213,7 +216,12 @@ pub(super) async fn read_first_frame<'a>(
         return Err(HandshakeError::Refused(refusal_without_tls(socket).await?));
     }
 
+    // The owner is checked only after a frame, so that a port check by another user is no refusal.
     let frame = read_frame(stream, decoder).await?;
+    if let Some(check) = owner_check {
+        check.check_node(stream)?;
+    }
+
     let first = match frame.kind {
         FrameKind::Visit => {
             let certificate = stream.peer_certificate();

@@ -109,7 +109,14 @@ impl Connection<'_> {
         let limits = &self.acceptor.limits;
         let inquiries = &self.acceptor.inquiries;
 
-        let first = read_first_frame(slot, decoder, local.tls(), inquiries, self.remote);
+        let first = read_first_frame(
+            slot,
+            decoder,
+            local.tls(),
+            local.owner_check(),
+            inquiries,
+            self.remote,
+        );
         let (stream, purpose, theirs) = match first.await? {
             (_, FirstFrame::Inquiry(response)) => return Ok(HandshakeOutcome::Inquiry(response)),
             (stream, FirstFrame::Hello(purpose, theirs)) => (stream, purpose, theirs),

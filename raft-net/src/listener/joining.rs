@@ -29,7 +29,7 @@ use crate::transport::socket::{MAX_DRAIN_LEN, configure_socket, write_final_fram
 use crate::transport::stream::Stream;
 use crate::{
     BoundListener, DisconnectReason, FrameDecoder, Inquiry, Limits, ListenError, LogRateLimiter,
-    Refusal, Tls, lock,
+    OwnerCheck, Refusal, Tls, lock,
 };
 
 /// A member has tried to connect to this node, which has no id yet.
@@ -53,11 +53,11 @@ pub struct JoiningListener {
     bound_listener: BoundListener,
     stop_guard: DropGuard,
     accept_task: JoinHandle<()>,
-    secret_mismatches: watch::Receiver<SecretMismatch>,
+    access_mismatches: watch::Receiver<AccessMismatch>,
 }
 
-/// The source and the reason of the latest connection that was refused because of a cluster secret.
-type SecretMismatch = Option<(SocketAddr, Refusal)>;
+/// The source and the reason of the latest connection that was refused because of a cluster secret or its user.
+type AccessMismatch = Option<(SocketAddr, Refusal)>;
 
 impl BoundListener {
     /// Starts accepting connections while this node joins a cluster, in the current thread's runtime. Requests go to
@@ -69,6 +69,7 @@ impl BoundListener {
     pub fn start_joining(
         self,
         tls: Option<Tls>,
+        owner_check: Option<OwnerCheck>,
         limits: Limits,
         inquiries: mpsc::Sender<Inquiry>,
         attempts: mpsc::Sender<ConnectionAttempt>,
@@ -83,11 +84,12 @@ impl BoundListener {
 
         let stop = CancellationToken::new();
         let stopped = stop.clone();
-        let (mismatch_sender, secret_mismatches) = watch::channel(None);
+        let (mismatch_sender, access_mismatches) = watch::channel(None);
         let handler = Arc::new(JoiningNode {
             mismatch_sender,
             log_limiter: Mutex::default(),
             tls: tls.clone(),
+            owner_check,
             limits,
             inquiries: InquiryDispatcher::to_joining_node(inquiries),
             attempt_sender: attempts,
@@ -107,19 +109,19 @@ impl BoundListener {
         Ok(JoiningListener {
             bound_listener: self,
             stop_guard: stop.drop_guard(),
-            secret_mismatches,
+            access_mismatches,
             accept_task: actix_rt::spawn(accepting.instrument(span)),
         })
     }
 }
 
 impl JoiningListener {
-    /// Reports each connection that is refused because of a cluster secret. It may come from a member of a cluster, but
-    /// unlike a [`ConnectionAttempt`], it cannot say so.
+    /// Reports each connection that is refused because of a cluster secret or its user. It may come from a member of a
+    /// cluster, but unlike a [`ConnectionAttempt`], it cannot say so.
     #[doc(hidden)]
     #[must_use]
-    pub fn secret_mismatches(&self) -> watch::Receiver<Option<(SocketAddr, Refusal)>> {
-        self.secret_mismatches.clone()
+    pub fn access_mismatches(&self) -> watch::Receiver<Option<(SocketAddr, Refusal)>> {
+        self.access_mismatches.clone()
     }
 
     /// Closes all connections, and returns the socket. New connections wait in its backlog.
@@ -134,10 +136,11 @@ impl JoiningListener {
 /// The state that all connections to a joining node share.
 struct JoiningNode {
     tls: Option<Tls>,
+    owner_check: Option<OwnerCheck>,
     limits: Limits,
     inquiries: InquiryDispatcher,
     attempt_sender: mpsc::Sender<ConnectionAttempt>,
-    mismatch_sender: watch::Sender<SecretMismatch>,
+    mismatch_sender: watch::Sender<AccessMismatch>,
     log_limiter: Mutex<LogRateLimiter>,
 }
 
@@ -149,8 +152,15 @@ impl JoiningNode {
         decoder: &mut FrameDecoder,
         remote: SocketAddr,
     ) -> Result<Response, HandshakeError> {
-        let (_, first) =
-            read_first_frame(slot, decoder, self.tls.as_ref(), &self.inquiries, remote).await?;
+        let (_, first) = read_first_frame(
+            slot,
+            decoder,
+            self.tls.as_ref(),
+            self.owner_check,
+            &self.inquiries,
+            remote,
+        )
+        .await?;
         let theirs = match first {
             FirstFrame::Inquiry(response) => return Ok(response),
             FirstFrame::Hello(_, theirs) => theirs,
@@ -206,7 +216,7 @@ impl JoiningNode {
             }
         };
 
-        if refusal.is_secret_mismatch() {
+        if refusal.is_access_mismatch() {
             self.report_mismatch(remote, &refusal);
         } else if refusal.number() == Refusal::PROGRAM_TOO_OLD {
             self.warn_of_refusal(remote, &refusal);

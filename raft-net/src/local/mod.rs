@@ -26,6 +26,7 @@ mod copies;
 mod validate;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use raft_core::{ClusterId, Incarnation, LogIndex, NodeId, Term};
@@ -37,7 +38,7 @@ use crate::handshake::{Address, Extra, HandshakeInfo};
 use crate::transport::partition::dial_from;
 use crate::util::lock;
 use crate::util::random_u64;
-use crate::{Abilities, Tls, TlsName, TlsStats};
+use crate::{Abilities, OwnerCheck, Tls, TlsName, TlsStats};
 use claims::AcknowledgedState;
 use connections::Connection;
 
@@ -48,7 +49,7 @@ pub(crate) use validate::MAX_PROVISIONAL_PEERS;
 
 /// The node's state that is used to validate handshakes. All connections and all clones share the same state.
 #[derive(Clone, Debug)]
-pub struct LocalNode(Arc<LocalNodeInner>, Option<Tls>);
+pub struct LocalNode(Arc<LocalNodeInner>, Option<Tls>, Option<OwnerCheck>);
 
 #[derive(Debug)]
 struct LocalNodeInner {
@@ -147,13 +148,21 @@ impl LocalNode {
             disk_at_start: disk,
             state: Mutex::new(state),
         };
-        Self(Arc::new(shared), None)
+        Self(Arc::new(shared), None, None)
     }
 
     /// Enables TLS for all connections. Call this before the first connection is opened.
     #[must_use]
     pub fn with_tls(self, tls: Tls) -> Self {
-        Self(self.0, Some(tls))
+        Self(self.0, Some(tls), self.2)
+    }
+
+    /// Sets whether a node on this machine must run as the same user or as root. Call this before the first connection
+    /// is opened.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_owner_check(self, check: Option<OwnerCheck>) -> Self {
+        Self(self.0, self.1, check)
     }
 
     /// Returns the statistics of the TLS files, if this node has a certificate.
@@ -192,8 +201,19 @@ impl LocalNode {
         self.tls()?.reload_error()
     }
 
+    /// Returns the file of the secret or the key, if all users could read it at the last check.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn exposed_file(&self) -> Option<PathBuf> {
+        self.tls()?.exposed_file()
+    }
+
     pub(crate) fn tls(&self) -> Option<&Tls> {
         self.1.as_ref()
+    }
+
+    pub(crate) fn owner_check(&self) -> Option<OwnerCheck> {
+        self.2
     }
 
     /// Sets the address that this node sends to its peers: `host:port` with at most

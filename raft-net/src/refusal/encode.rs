@@ -108,6 +108,7 @@ reasons! {
     34 "secret_missing" SecretMissing {}
     35 "secret_and_certificates" SecretAndCertificates {}
     36 "secret_not_proved" SecretNotProved {}
+    37 "other_user" OtherUser { what }
     Certificate {
         16 "certificate_expired" Expired { not_after }
         17 "certificate_not_yet_valid" NotYetValid { not_before }

@@ -294,6 +294,16 @@ pub enum Refusal {
         "the other side cannot prove that it has the cluster secret: find out which host it is"
     )]
     SecretNotProved,
+    /// A node has neither a secret nor a certificate, and the other node runs neither as the same user nor as root.
+    #[error(
+        "a node without credentials accepts only its own user and root, but its peer {what}: run all nodes as one user, or \
+         give them a cluster secret. If every user of this machine is trusted, turn on the setting `insecure`"
+    )]
+    #[non_exhaustive]
+    OtherUser {
+        /// What the refusing node knows about the user of its peer.
+        what: String,
+    },
 }
 
 /// Displays the id of a cluster or a folder. In a refusal from another node, only the first eight digits are known: see
@@ -368,11 +378,14 @@ impl Refusal {
         }
     }
 
-    /// Whether one of the nodes has a cluster secret, and the other does not have the same.
-    pub(crate) fn is_secret_mismatch(&self) -> bool {
+    /// Whether one of the nodes has a cluster secret that the other lacks, or they run as different users.
+    pub(crate) fn is_access_mismatch(&self) -> bool {
         matches!(
             self,
-            Self::OtherSecret | Self::SecretMissing | Self::SecretAndCertificates
+            Self::OtherSecret
+                | Self::SecretMissing
+                | Self::SecretAndCertificates
+                | Self::OtherUser { .. }
         )
     }
 

@@ -89,7 +89,7 @@ async fn a_joining_node_receives_inquiries_and_then_listens() {
     let (dialled, _dialled_told) = channel(1);
     let bound = Listener::bind(ADDRESS).unwrap();
     let listener = bound
-        .start_joining(None, test_limits(), inquiries, dialled)
+        .start_joining(None, None, test_limits(), inquiries, dialled)
         .unwrap();
     let limits = test_limits();
     let asked = inquire(ADDRESS, Bytes::from_static(b"you?"), None, &limits);

@@ -35,7 +35,7 @@ impl Joiner {
         let (dialled, dialled_told) = channel(8);
         Self {
             listener: bound
-                .start_joining(tls, limits, inquiries, dialled)
+                .start_joining(tls, None, limits, inquiries, dialled)
                 .unwrap(),
             address,
             inquiries: inquiries_told,

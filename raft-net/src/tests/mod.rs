@@ -5,6 +5,8 @@ mod bodies;
 mod codec;
 mod connect;
 mod documentation;
+#[cfg(unix)]
+mod exposure;
 mod fixtures;
 mod hostile;
 mod immediate_send;
@@ -13,6 +15,8 @@ mod in_process_queue;
 mod inquiries;
 mod joining;
 mod memory;
+#[cfg(target_os = "linux")]
+mod owners;
 mod provisional_peers;
 mod refusals;
 mod secret;

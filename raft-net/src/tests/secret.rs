@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft_core::NodeId;
-use rustls::client::AlwaysResolvesClientRawPublicKeys;
+use rustls::SignatureScheme;
+use rustls::client::{AlwaysResolvesClientRawPublicKeys, ResolvesClientCert};
 use rustls::pki_types::ServerName;
 use rustls::server::AlwaysResolvesServerRawPublicKeys;
 use rustls::sign::CertifiedKey;
@@ -117,25 +118,80 @@ async fn both_sides_say_that_one_has_certificates() {
     assert_refused(certified(NODE_1), node(NODE_2, "a"), &reason).await;
 }
 
-/// Returns the public key of the secret `a` with another private key, and a verifier that accepts that secret.
-fn forged_credentials() -> (Arc<CertifiedKey>, Arc<KeyVerifier>) {
-    let derive = |letter| SecretKey::derive(secrets(letter).trim()).unwrap();
-    let public = derive("a").public;
-    let private = Arc::clone(&derive("x").key_pair.key);
+/// The ways in which a side that speaks TLS can lack the secret `a`.
+#[derive(Clone, Copy, Debug)]
+enum Impostor {
+    /// It presents no key at all.
+    NoKey,
+    /// It presents the key of another secret.
+    OtherKey,
+    /// It presents the public key of the secret, but signs with another key.
+    OnlyPublicKey,
+    /// It presents its own key, followed by the public key of the secret.
+    PublicKeyAsSecond,
+    /// It presents the public key of the secret followed by its own key, and signs with its own.
+    PublicKeyAsFirst,
+    /// It presents bytes that are not a key.
+    InvalidKey,
+}
 
-    let forged = CertifiedKey::new(vec![public.0.clone()], private);
-    let verifier = KeyVerifier::new(vec![public], &crypto_provider());
-    (Arc::new(forged), Arc::new(verifier))
+impl Impostor {
+    const ALL: [Self; 6] = [
+        Self::NoKey,
+        Self::OtherKey,
+        Self::OnlyPublicKey,
+        Self::PublicKeyAsSecond,
+        Self::PublicKeyAsFirst,
+        Self::InvalidKey,
+    ];
+
+    /// Returns what the impostor presents, and a verifier that accepts the secret.
+    fn credentials(self) -> (Arc<CertifiedKey>, Arc<KeyVerifier>) {
+        let derive = |letter| SecretKey::derive(secrets(letter).trim()).unwrap();
+        let public = derive("a").public;
+        let own = derive("x");
+
+        let presented = match self {
+            Self::NoKey => vec![],
+            Self::OtherKey => vec![own.public.0],
+            Self::OnlyPublicKey => vec![public.0.clone()],
+            Self::PublicKeyAsSecond => vec![own.public.0, public.0.clone()],
+            Self::PublicKeyAsFirst => vec![public.0.clone(), own.public.0],
+            Self::InvalidKey => vec![vec![7; 44].into()],
+        };
+        let key = CertifiedKey::new(presented, Arc::clone(&own.key_pair.key));
+        let verifier = KeyVerifier::new(vec![public], &crypto_provider());
+        (Arc::new(key), Arc::new(verifier))
+    }
+
+    fn refusal(self) -> Refusal {
+        match self {
+            Self::OtherKey | Self::InvalidKey => Refusal::OtherSecret,
+            _ => Refusal::SecretNotProved,
+        }
+    }
+}
+
+/// Offers a raw public key like a node, but then answers the server's request for it with an empty list.
+#[derive(Debug)]
+struct WithoutKey;
+
+impl ResolvesClientCert for WithoutKey {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        None
+    }
+
+    fn only_raw_public_keys(&self) -> bool {
+        true
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
 }
 
 #[actix_rt::test]
-async fn a_client_with_only_the_public_key_is_refused() {
-    let mut two = node(NODE_2, "a");
-    let (key, verifier) = forged_credentials();
-    let resolver = Arc::new(AlwaysResolvesClientRawPublicKeys::new(key));
-    let config = client(&Arc::new(crypto_provider()), verifier, resolver).unwrap();
-    let connector = TlsConnector::from(Arc::new(config));
-
+async fn a_client_without_the_secret_is_refused() {
     // These frames begin a connection for entries, for votes, for a snapshot, and for a request to join.
     let hello = |kind| {
         local_node(NODE_1)
@@ -147,39 +203,68 @@ async fn a_client_with_only_the_public_key_is_refused() {
         hello(FrameKind::UrgentHello),
         hello(FrameKind::SnapshotHello),
         crate::inquiry::encode(FrameKind::Visit, &Bytes::new()),
-    ];
+    ]
+    .map(Result::unwrap);
 
-    for frame in first_frames {
-        let socket = TcpStream::connect(two.address).await.unwrap();
-        let name = ServerName::try_from("node").unwrap();
-        let mut stream = connector.connect(name, socket).await.unwrap();
-        stream.write_all(frame.unwrap().as_bytes()).await.unwrap();
-        stream.flush().await.unwrap();
+    for impostor in Impostor::ALL {
+        let mut two = node(NODE_2, "a");
+        let (key, verifier) = impostor.credentials();
+        let resolver: Arc<dyn ResolvesClientCert> = match impostor {
+            Impostor::NoKey => Arc::new(WithoutKey),
+            _ => Arc::new(AlwaysResolvesClientRawPublicKeys::new(key)),
+        };
+        let config = client(&Arc::new(crypto_provider()), verifier, resolver).unwrap();
+        let connector = TlsConnector::from(Arc::new(config));
 
-        let error = stream.read_u8().await.unwrap_err();
-        assert!(error.to_string().contains("DecryptError"), "{error}");
+        for frame in &first_frames {
+            let socket = TcpStream::connect(two.address).await.unwrap();
+            let name = ServerName::try_from("node").unwrap();
+            let mut stream = connector.connect(name, socket).await.unwrap();
+            stream.write_all(frame.as_bytes()).await.unwrap();
+            stream.flush().await.unwrap();
+
+            let answer = stream.read_u8().await.map_err(|error| error.to_string());
+            let is_alert = answer
+                .as_ref()
+                .is_err_and(|error| error.contains("fatal alert"));
+            assert!(is_alert, "{impostor:?}: {answer:?}");
+        }
+
+        let (_, refusal) = wait_for_refused_connection(&mut two).await;
+        assert_eq!(refusal, impostor.refusal(), "{impostor:?}");
+        assert!(two.inquiries.is_empty());
     }
-    assert_eq!(
-        wait_for_refused_connection(&mut two).await.1,
-        Refusal::SecretNotProved
-    );
-    assert!(two.inquiries.is_empty());
 }
 
 #[actix_rt::test]
-async fn a_server_with_only_the_public_key_receives_nothing() {
-    let (key, verifier) = forged_credentials();
-    let resolver = Arc::new(AlwaysResolvesServerRawPublicKeys::new(key));
-    let config = server(&Arc::new(crypto_provider()), verifier, resolver).unwrap();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+async fn a_server_without_the_secret_receives_nothing() {
+    for impostor in Impostor::ALL {
+        let (key, verifier) = impostor.credentials();
+        let resolver = Arc::new(AlwaysResolvesServerRawPublicKeys::new(key));
+        let config = server(&Arc::new(crypto_provider()), verifier, resolver).unwrap();
+        let acceptor = TlsAcceptor::from(Arc::new(config));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let assert_handshake_fails = async || {
+            let (socket, _) = listener.accept().await.unwrap();
+            assert!(acceptor.accept(socket).await.is_err(), "{impostor:?}");
+        };
 
-    let mut one = node(NODE_1, "a");
-    let _sender = one.dial(NODE_2, listener.local_addr().unwrap());
-    let (socket, _) = listener.accept().await.unwrap();
+        let mut one = node(NODE_1, "a");
+        let text = address.to_string();
+        let limits = test_limits();
+        let inquiry = inquire(&text, Bytes::new(), one.local.tls(), &limits);
+        let (answer, ()) = tokio::join!(inquiry, assert_handshake_fails());
+        assert!(answer.is_err(), "{impostor:?}");
 
-    let accepted = TlsAcceptor::from(Arc::new(config)).accept(socket).await;
-    assert!(accepted.is_err());
-    assert_eq!(wait_for_refusal(&mut one).await, Refusal::SecretNotProved);
+        let _sender = one.dial(NODE_2, address);
+        assert_handshake_fails().await;
+        assert_eq!(
+            wait_for_refusal(&mut one).await,
+            impostor.refusal(),
+            "{impostor:?}"
+        );
+    }
 }
 
 #[actix_rt::test]
@@ -324,6 +409,10 @@ fn an_unusable_file_is_reported_and_the_secret_stays() {
     for (text, error) in [
         ("", "contains no secret"),
         ("hunter2", "fewer than 32"),
+        (
+            "created a secret with the fingerprint 0123abcd",
+            "a message of `raftctl secret`",
+        ),
         (&secrets("abc"), "more than two"),
         (&secrets("ab").replace('\n', ""), "a line break is missing"),
         (&secrets("ba").replace('\n', ""), "a line break is missing"),

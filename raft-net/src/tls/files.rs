@@ -110,7 +110,7 @@ pub enum TlsFileProblem {
         len: u64,
     },
     /// Every user of the host has access to the private key. Make the node's user its owner, and run `chmod 600`.
-    /// Windows does not report this problem.
+    /// Only a start reports this problem, and not on Windows.
     #[error(
         "every user of this host can access it (mode {mode:04o}): make sure that the node's user owns it, and run `chmod 600` on it"
     )]
@@ -308,6 +308,15 @@ pub(crate) fn server(
 }
 
 impl TlsFiles {
+    /// Checks that not every user has access to the private key.
+    pub(super) fn check_private(&self) -> Result<(), TlsFileError> {
+        let metadata = std::fs::metadata(&self.key).ok();
+        match metadata.as_ref().and_then(crate::platform::exposed_mode) {
+            Some(mode) => Err(self.error(TlsFile::Key, TlsFileProblem::Exposed { mode })),
+            None => Ok(()),
+        }
+    }
+
     fn path(&self, file: TlsFile) -> &Path {
         match file {
             TlsFile::Ca => &self.ca,
@@ -341,11 +350,6 @@ pub(super) fn read_file(path: &Path, file: Option<TlsFile>) -> Result<Vec<u8>, T
     if !metadata.is_file() {
         let error = io::Error::new(io::ErrorKind::InvalidInput, "it is not a file");
         return Err(TlsFileProblem::Unreadable(error));
-    }
-    if file == Some(TlsFile::Key)
-        && let Some(mode) = crate::platform::exposed_mode(&metadata)
-    {
-        return Err(TlsFileProblem::Exposed { mode });
     }
 
     text_file::read_bytes(path).map_err(|error| match error.kind() {

@@ -108,9 +108,12 @@ impl Tls {
     /// reloaded when they have changed.
     ///
     /// # Errors
-    /// A file is invalid.
+    /// A file is invalid, or every user has access to the key.
     pub fn load(files: TlsFiles, name: Option<TlsName>) -> Result<Self, TlsFileError> {
-        let loaded = LoadedFiles::parse(files::FileContents::read(&files)?, &files, name.as_ref())?;
+        let content = files::FileContents::read(&files)?;
+        files.check_private()?;
+
+        let loaded = LoadedFiles::parse(content, &files, name.as_ref())?;
         let source = Source::Certificates {
             files,
             required_name: name,
@@ -124,7 +127,10 @@ impl Tls {
     /// Like [`load`](Self::load), but for a cluster secret. For internal use only.
     #[doc(hidden)]
     pub fn with_secret(secret: ClusterSecret) -> Result<Self, TlsFileError> {
-        let loaded = secret.load(secret.read()?)?;
+        let secrets = secret.read()?;
+        secret.check_private()?;
+
+        let loaded = secret.load(secrets)?;
         Ok(Self::new(Source::Secret(secret), loaded))
     }
 

@@ -4,9 +4,11 @@
 //! - The contents of the files are compared, not their dates or inodes.
 //! - Three files cannot be replaced at the same time. So invalid files are reported only if they are still invalid at
 //!   the next check, and only once. They are checked again until they are valid.
+//! - A file that all users can read is [still loaded](crate::exposure).
 //! - The files are read on another thread, because the disk can hang.
 
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -33,6 +35,8 @@ pub(super) struct WatchState {
     last_error: Option<String>,
     /// The last error that two consecutive checks have found, until the files are valid again.
     reported_error: Option<String>,
+    /// The file of the secret or the key, if all users could read it at the last check.
+    exposed_file: Option<PathBuf>,
     expiry_warned_at: Option<Instant>,
 }
 
@@ -95,7 +99,17 @@ impl Tls {
             }
         }
 
+        let private = match &self.0.source {
+            Source::Certificates { files, .. } => files.check_private(),
+            Source::Secret(secret) => secret.check_private(),
+        };
+        self.watch_state().exposed_file = private.err().map(|error| error.path);
+
         self.warn_about_expiry();
+    }
+
+    pub(crate) fn exposed_file(&self) -> Option<PathBuf> {
+        self.watch_state().exposed_file.clone()
     }
 
     pub(crate) fn reload_error(&self) -> Option<String> {

@@ -69,8 +69,8 @@ fn count_available_threads() -> usize {
 
 /// Raises the limit of open files as far as the user of this process is allowed to, and returns the new limit.
 ///
-/// This is meant for tools like `raftctl`, because reading the folder of a running node opens all its files at once.
-/// The library never changes the application's limits on its own.
+/// This is meant for whole programs: a service, and tools like `raftctl`, because reading the folder of a running node
+/// opens all its files at once. A node inside another application never changes that application's limits.
 pub fn raise_files_limit() -> u64 {
     platform::raise_files_limit();
     open_files_limit()

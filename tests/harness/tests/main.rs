@@ -4,6 +4,7 @@
 //! - [`plain`] the input and output of `demo-chat --plain`, on which scripts rely
 //! - [`starting`] the exit codes and messages of failed starts
 //! - [`identity`] nodes with a wrong id or data folder
+//! - [`users`] nodes and clients that run as different users
 //! - [`copies`] copies of running nodes, and nodes that move
 //! - [`dialing`] a peer with an incompatible protocol version
 //! - [`membership`] founding, joining and leaving a cluster with `demo-chat`
@@ -25,6 +26,7 @@ mod membership;
 mod plain;
 mod recovery;
 mod starting;
+mod users;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

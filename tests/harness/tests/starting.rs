@@ -270,13 +270,13 @@ fn the_error_for_a_low_open_file_limit_explains_how_to_raise_it() {
     assert!((1..5).contains(&refused), "{refused}");
 }
 
-mod needs_setuid {
+pub(crate) mod needs_setuid {
     use harness::programs::copy_private_libraries;
 
     use super::*;
 
     /// A folder that all users can access, with a copy of demo-chat and its libraries. It is removed on drop.
-    struct SharedFolder {
+    pub(crate) struct SharedFolder {
         folder: PathBuf,
         demo_chat: PathBuf,
         /// The value of `LD_PRELOAD` that selects the copied libraries.
@@ -284,7 +284,7 @@ mod needs_setuid {
     }
 
     impl SharedFolder {
-        fn new(name: &str) -> Self {
+        pub(crate) fn new(name: &str) -> Self {
             let folder = std::env::temp_dir().join(format!("raft-{name}-{}", std::process::id()));
             fs::create_dir(&folder).unwrap();
             fs::set_permissions(&folder, fs::Permissions::from_mode(0o755)).unwrap();
@@ -311,6 +311,24 @@ mod needs_setuid {
         fn run_node(&self, prepare: &str, data: &Path) -> (Option<i32>, String) {
             let prepare = format!("{prepare} env LD_PRELOAD='{}'", self.preload);
             run_single_node(&prepare, &self.demo_chat, data)
+        }
+
+        /// Returns a command that runs the copy of demo-chat as `user`, in the group with the same id.
+        pub(crate) fn command_as(&self, user: u32) -> Command {
+            let mut command = Command::new("setpriv");
+            command.args([format!("--reuid={user}"), format!("--regid={user}")]);
+            command.args(["--clear-groups", "--pdeathsig=KILL", "env"]);
+            command.arg(format!("LD_PRELOAD={}", self.preload));
+            command.arg(&self.demo_chat);
+            command
+        }
+
+        /// Returns a path in a subfolder in which every user can create files.
+        pub(crate) fn path_for_all(&self, name: &str) -> PathBuf {
+            let shared = self.folder.join("shared");
+            fs::create_dir_all(&shared).unwrap();
+            fs::set_permissions(&shared, fs::Permissions::from_mode(0o1777)).unwrap();
+            shared.join(name)
         }
 
         /// Creates a subfolder that root owns, with this group and mode.

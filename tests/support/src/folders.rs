@@ -1,4 +1,4 @@
-//! Copies and deletes data folders.
+//! Copies and deletes data folders, and writes private files.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -120,4 +120,21 @@ mod tests {
             assert_eq!(fs::read_to_string(path(file)).unwrap(), text, "{file}");
         }
     }
+}
+
+/// Writes a file that only its owner can read, as a node requires for secrets, keys and tokens.
+///
+/// # Panics
+/// The file cannot be written.
+pub fn write_private(path: impl AsRef<Path>, content: impl AsRef<[u8]>) {
+    use std::io::Write as _;
+
+    let mut options = fs::OpenOptions::new();
+    options.write(true).create(true).truncate(true);
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+
+    let mut file = options.open(path).expect("cannot create a private file");
+    file.write_all(content.as_ref())
+        .expect("cannot write a private file");
 }

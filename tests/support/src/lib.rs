@@ -3,6 +3,7 @@
 //! - [`wait_for`], [`wait_until`]: wait for a condition; [`asynchronous`] does the same in a task
 //! - [`free_ports`], [`free_address`]: ports that are not in use
 //! - [`copy_folder`], [`remove_folder_in_use`]: copy or delete a data folder
+//! - [`write_private`]: write a file with a secret
 //! - [`programs_dir`]: where the built programs are
 //! - [`http`]: a blocking HTTP client
 
@@ -14,7 +15,7 @@ pub mod process;
 mod programs;
 mod wait;
 
-pub use folders::{copy_folder, copy_folder_linking_tables, remove_folder_in_use};
+pub use folders::{copy_folder, copy_folder_linking_tables, remove_folder_in_use, write_private};
 pub use ports::{free_address, free_ports, is_free};
 pub use programs::programs_dir;
 pub use wait::{TIMEOUT, wait_for, wait_until};

@@ -105,11 +105,11 @@ impl Cluster {
 
     fn start_program(program: PathBuf, flags: &'static [&'static str]) -> Result<Self> {
         let folder = TempDir::new()?;
-        fs::write(
+        test_support::write_private(
             folder.path().join("tokens"),
             format!("read,write,admin {TOKEN}\n"),
-        )?;
-        fs::write(folder.path().join("cluster.secret"), SECRET)?;
+        );
+        test_support::write_private(folder.path().join("cluster.secret"), SECRET);
 
         let mut cluster = Self {
             program,

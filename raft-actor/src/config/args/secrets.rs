@@ -7,7 +7,7 @@ use std::path::Path;
 use clap::error::{ContextKind, ErrorKind};
 use raft_net::ClusterSecret;
 
-use super::{ConfigArgsError, SettingSource, find_variable};
+use super::{ConfigArgsError, SettingSource, find_variable, variable_name};
 use crate::Config;
 
 /// The length of the shortest token that raft-http accepts.
@@ -15,6 +15,25 @@ const MIN_TOKEN_LEN: usize = 16;
 
 /// The setting that has only a variable.
 pub(super) const SECRET_SETTING: &str = "cluster_secret";
+
+/// The settings that protect the nodes' port.
+const CREDENTIAL_SETTINGS: [&str; 5] = [
+    SECRET_SETTING,
+    "cluster_secret_file",
+    "tls_ca",
+    "tls_cert",
+    "tls_key",
+];
+
+/// Returns a variable for the secret or the certificates that is set but empty, as after a failed substitution.
+pub(super) fn find_empty_variable(
+    environment: impl Fn(&str) -> Option<OsString>,
+) -> Option<String> {
+    CREDENTIAL_SETTINGS
+        .into_iter()
+        .map(variable_name)
+        .find(|variable| environment(variable).is_some_and(|value| value.is_empty()))
+}
 
 /// Reads `RAFT_CLUSTER_SECRET`. `file_origin` is where the path of a file with the secret has come from, if there is one.
 pub(super) fn read_variable(

@@ -98,7 +98,7 @@ impl Config {
 /// # Network and TLS
 ///
 /// A node that other hosts can reach needs [a secret](Self::cluster_secret_file), [certificates](Self::tls) or
-/// [`insecure`](Self::insecure).
+/// [`insecure`](Self::insecure). On Linux, a node with none of these accepts only nodes that run as the same user or as root.
 impl Config {
     /// Encrypts and authenticates all connections between nodes with the secret in this file. Give every node the same
     /// secret, and each cluster its own. `raftctl secret --out cluster.secret` creates such a file.
@@ -112,7 +112,7 @@ impl Config {
     ///
     /// The secret is one line of at least 32 characters. It must be random, because anyone who can connect can test
     /// guesses offline. Spaces and quotes around it are ignored, and so are lines that begin with `#`. If the file cannot
-    /// be used, or the node also has [certificates](Self::tls), the node does not start
+    /// be used, every user can read it, or the node also has [certificates](Self::tls), the node does not start
     /// ([`StartError::Tls`](crate::StartError::Tls)).
     ///
     /// While the node runs, a changed file is loaded within seconds. If it is invalid, the node keeps its secret, and
@@ -167,6 +167,13 @@ impl Config {
         self
     }
 
+    /// For raft-http: returns the CA file of [`tls`](Self::tls).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tls_ca_file(&self) -> Option<&std::path::Path> {
+        self.tls_ca.as_deref()
+    }
+
     /// Sets the DNS name in the certificate of this node, for a node that creates or joins a cluster. Give each node
     /// its own name, such as its host name.
     ///
@@ -188,7 +195,7 @@ impl Config {
 
     /// Allows this node to listen without a secret or certificates on an address that other hosts can reach. If it has
     /// either, it still uses them. Without this setting, the node does not start on such an address
-    /// ([`StartError::Insecure`](crate::StartError::Insecure)).
+    /// ([`StartError::Insecure`](crate::StartError::Insecure)). The setting also lets in the other users of this machine.
     ///
     /// Anyone who can reach the port can then read all data and impersonate any node. Use this only in a network
     /// where everyone is trusted.

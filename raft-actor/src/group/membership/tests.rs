@@ -272,7 +272,8 @@ async fn peer_certificate(names: &[&str]) -> PeerCertificate {
     let limits = Limits::default();
     let (inquiries, mut received) = mpsc::channel(1);
     let (attempts, _) = mpsc::channel(1);
-    let listener = bound.start_joining(Some(tls.clone()), limits.clone(), inquiries, attempts);
+    let listener =
+        bound.start_joining(Some(tls.clone()), None, limits.clone(), inquiries, attempts);
     let _listener = listener.unwrap();
     tokio::select! {
         inquiry = received.recv() => inquiry.unwrap().shown.unwrap(),

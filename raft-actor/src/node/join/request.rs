@@ -95,7 +95,7 @@ pub(crate) struct ReceivedInvitation {
 pub(crate) struct JoinListener {
     pub(crate) listener: GuardedListener,
     /// The latest connection that was refused because of a cluster secret.
-    pub(crate) secret_mismatches: watch::Receiver<Option<(std::net::SocketAddr, Refusal)>>,
+    pub(crate) access_mismatches: watch::Receiver<Option<(std::net::SocketAddr, Refusal)>>,
     pub(crate) inquiries: mpsc::Receiver<Inquiry>,
     pub(crate) connection_attempts: mpsc::Receiver<ConnectionAttempt>,
 }
@@ -108,10 +108,15 @@ impl JoinListener {
             unreachable!("a node that is prepared listens")
         };
 
-        let listener =
-            bound.start_joining(prepared.tls.clone(), Limits::default(), sender, dials)?;
+        let listener = bound.start_joining(
+            prepared.tls.clone(),
+            prepared.owner_check,
+            Limits::default(),
+            sender,
+            dials,
+        )?;
         Ok(Self {
-            secret_mismatches: listener.secret_mismatches(),
+            access_mismatches: listener.access_mismatches(),
             listener: GuardedListener::new(listener, prepared.guard.clone()),
             inquiries,
             connection_attempts,

@@ -28,7 +28,7 @@ use super::group::Call;
 use super::jobs::{Outcome, ReplyFn};
 use super::runner::{AnyCancelGuard, RunQueries};
 use super::{client_gone, runner, to_answer};
-use crate::server::budget::{StreamBudget, out_of_memory};
+use crate::server::budget::{BYTES_PER_QUERY, StreamBudget, out_of_memory};
 use crate::server::connection::Activity;
 use crate::server::node::{Cluster, Node, Shared};
 use crate::server::observe::HasOwnMetrics;
@@ -52,8 +52,13 @@ pub(super) async fn answer(
 ) -> Result<Response, Problem> {
     let started = Instant::now();
     let route = request.extensions().get::<MatchedPath>().cloned();
-    let body = Arc::new(Body::receive(request, &shared, true).await?);
+    let mut body = Body::receive(request, &shared, true).await?;
     let runner = runner(&node)?;
+
+    // The body is kept to repeat a query, and the parsed queries are about as large.
+    let count = split_lines(body.text()?)?.len();
+    body.count_also(&shared, body.bytes.len() + count * BYTES_PER_QUERY)?;
+    let body = Arc::new(body);
     let queries = split_lines(body.text()?)?;
 
     // These channels hold at most one item for each query, and the budget limits the size of the lines.

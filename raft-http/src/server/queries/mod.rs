@@ -78,9 +78,12 @@ async fn query(
         return merged::answer(node, shared, consistency, activity, request).await;
     }
 
-    let body = Body::from_request(request, &shared)
+    let mut body = Body::from_request(request, &shared)
         .await
         .map_err(name_content_types)?;
+    // The parsed query is about as large as the body.
+    body.count_also(&shared, body.bytes.len())?;
+
     tokio::select! {
         biased;
         answer = answer_single(&node, shared, consistency, &body) => Ok(Reply(answer?).into_response()),

@@ -23,7 +23,7 @@ use super::exit_code;
 use super::failure::Failure;
 use super::program::{NewApi, NodeParts, Program, RunningProgram};
 use super::{Hooks, Service, Task, locate};
-use crate::Server;
+use crate::{ServeError, Server};
 
 const READINESS_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -35,10 +35,15 @@ impl Service {
             config = config.hold_upgrade();
         }
 
-        let server = Server::bind(http).map_err(|error| {
-            let code = exit_code(&error);
-            Failure(code, locate(error, self.sources.as_ref()))
-        })?;
+        let failed =
+            |error: ServeError| Failure(exit_code(&error), locate(error, self.sources.as_ref()));
+        let server = Server::bind(http).map_err(failed)?;
+        // Attaching the node checks this too, but only after the node has joined its cluster.
+        server
+            .shared
+            .check_client_ca(config.tls_ca_file())
+            .map_err(failed)?;
+
         let RunningProgram { parts, actors } = program.begin().map_err(Failure::of)?;
         let actors = actors.as_ref();
         let (raft, api) = tokio::select! {

@@ -18,7 +18,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use raft_actor::service::{Extraction, parse_args};
+use raft_actor::service::{Extraction, parse_args, raise_open_files_limit};
 use raft_actor::{BytesStateMachine, Config, ConfigArgs, Fatal, Raft};
 use tokio::runtime::Runtime;
 use tracing_subscriber::EnvFilter;
@@ -63,6 +63,7 @@ struct NoFlags;
 /// Needs the feature `cli`.
 ///
 /// It reads the settings from flags, variables and the file that `--config` names, and logs to the standard error.
+/// It raises the process's soft limit of open files to the hard limit.
 /// SIGHUP reloads the tokens. SIGTERM and ctrl-c stop the node after a handover.
 /// With `--extract`, the program only [writes an earlier state](Extraction) to a file.
 ///
@@ -290,6 +291,8 @@ impl Service {
     }
 
     fn run_program(self, program: Program<'_>) -> ExitCode {
+        raise_open_files_limit();
+
         // An extraction repeats old commands, whose log lines would only mislead.
         let level = if self.extraction.is_some() {
             LevelFilter::OFF

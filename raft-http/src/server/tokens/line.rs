@@ -7,7 +7,6 @@ use std::sync::Arc;
 use super::{MIN_TOKEN_LEN, Token, unquote};
 use crate::Right;
 
-const RIGHTS: [Right; 3] = [Right::Read, Right::Write, Right::Admin];
 /// How comments begin in other kinds of files.
 const OTHER_COMMENT_MARKS: [&str; 7] = ["//", "/*", ";", "--", "<!--", "REM ", "rem "];
 /// The quotes and separators that remain around a token that was copied from another kind of file.
@@ -103,7 +102,7 @@ fn parse_token(text: &str, number: usize) -> Option<Token> {
 }
 
 fn parse_right(name: &str) -> Option<Right> {
-    RIGHTS
+    Right::ALL
         .into_iter()
         .find(|right| name.trim().eq_ignore_ascii_case(&right.to_string()))
 }
@@ -143,7 +142,7 @@ fn contains_token(text: &str) -> bool {
             _ => next,
         };
         next.len() >= MIN_TOKEN_LEN
-            && RIGHTS
+            && Right::ALL
                 .iter()
                 .any(|right| word.ends_with(&right.to_string()))
     })

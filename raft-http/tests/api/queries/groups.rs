@@ -53,7 +53,7 @@ fn begin(router: &Router, path: &str, query: impl Into<Value>) -> Pending {
 
 /// Returns a router for node 1, and the unfinished response to `query`. While that response exists, no query is alone.
 async fn router(served: &Served, api: Api, query: impl Into<Value>) -> (Router, Response) {
-    let router = raft_http::router(served.raft(1), api, Access::new());
+    let router = raft_http::router(served.raft(1), api, Access::new().insecure(true));
     let mut router = router.await.unwrap();
 
     let request = http::Request::post(STALE).header("content-type", JSON_LINES);

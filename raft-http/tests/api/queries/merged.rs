@@ -283,7 +283,7 @@ async fn a_slow_reader_of_large_answers_gets_them_all_and_leaves_memory_for_othe
 async fn a_server_that_collects_the_body_gets_all_answers() {
     let served = serve(Api::new).await;
     let api = sized_answers(false, &Arc::default());
-    let router = raft_http::router(served.raft(1), api, Access::new());
+    let router = raft_http::router(served.raft(1), api, Access::new().insecure(true));
     let request = http::Request::post("/v1/queries")
         .header("content-type", JSON_LINES)
         .body("100000\n".repeat(200));
@@ -328,7 +328,7 @@ async fn other_tasks_run_while_large_answers_are_encoded() {
     // A router runs on the thread of this test.
     let served = serve(Api::new).await;
     let api = Api::new().queries(|_: &Counters, (): ()| Large);
-    let mut router = raft_http::router(served.raft(1), api, Access::new())
+    let mut router = raft_http::router(served.raft(1), api, Access::new().insecure(true))
         .await
         .unwrap();
     let request = http::Request::post("/v1/queries")

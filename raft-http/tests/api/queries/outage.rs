@@ -81,7 +81,7 @@ async fn queries_that_wait_for_a_majority_do_not_block_a_stale_query() {
 async fn waiting_requests_have_a_limit_that_leaves_room_for_stale_reads() {
     let served = lose_majority(api::<()>).await;
     // A router needs no connections.
-    let mut router = raft_http::router(served.raft(1), api::<()>(), Access::new())
+    let mut router = raft_http::router(served.raft(1), api::<()>(), Access::new().insecure(true))
         .await
         .unwrap();
     let mut post = |path| {

@@ -104,7 +104,7 @@ async fn a_node_without_an_id_refuses_an_old_member_but_reports_its_cluster() {
         let (inquiries, _unread) = mpsc::channel(1);
         let (attempt_sender, mut attempts) = mpsc::channel(1);
         let _listener = bound
-            .start_joining(None, test_limits(), inquiries, attempt_sender)
+            .start_joining(None, None, test_limits(), inquiries, attempt_sender)
             .unwrap();
 
         let mut old = Node::new(old);

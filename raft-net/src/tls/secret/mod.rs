@@ -22,7 +22,7 @@ use rustls::server::AlwaysResolvesServerRawPublicKeys;
 
 use super::files::{self, Credentials, LoadedFiles, crypto_provider};
 use super::{TlsFile, TlsFileError, TlsFileProblem};
-use crate::text_file;
+use crate::{exposure, text_file};
 pub(crate) use key::{PublicKey, SecretKey};
 use text::MIN_SECRET_CHARS;
 pub(crate) use verify::KeyVerifier;
@@ -64,6 +64,19 @@ pub enum SecretProblem {
         /// The number of the line, from 1 on.
         line: usize,
     },
+    /// A line is a message of `raftctl secret`, whose output was saved instead of the file that it has created.
+    #[error(
+        "line {line} is a message of `raftctl secret`, which anyone can guess: use the file that was named in `--out`. If a \
+         cluster has used this text, change its secret"
+    )]
+    #[non_exhaustive]
+    PrintedText {
+        /// The number of the line, from 1 on.
+        line: usize,
+    },
+    /// Every user of the machine can read the file. Only a start reports this problem.
+    #[error("{}", exposure::Exposed)]
+    Exposed,
     /// There are more than two secrets.
     #[error("it has more than two secrets: keep one, or two while you replace the secret")]
     TooMany,
@@ -128,6 +141,16 @@ impl ClusterSecret {
         }
     }
 
+    /// Checks that not every user can read the secrets.
+    pub(super) fn check_private(&self) -> Result<(), TlsFileError> {
+        match self {
+            Self::File(path) => {
+                exposure::check(path).map_err(|_| self.error(SecretProblem::Exposed))
+            }
+            Self::Text(_) => Ok(()),
+        }
+    }
+
     pub(super) fn read(&self) -> Result<Secrets, TlsFileError> {
         let secrets = match self {
             Self::File(path) => files::read_file(path, None)
@@ -179,15 +202,6 @@ impl ClusterSecret {
             tracing::warn!(
                 "a cluster secret has a # after a space, and all of that line is the secret: put a comment into a line \
                  of its own"
-            );
-        }
-        if let Self::File(path) = self
-            && crate::platform::is_readable_by_all(path)
-        {
-            tracing::warn!(
-                "every user of this machine can read the cluster secret in {}: make sure that the node's user owns that \
-                 file, and run `chmod o-rw` on it",
-                path.display()
             );
         }
     }

@@ -1,6 +1,6 @@
 //! Finds the secrets in a text that people and their editors have written.
 //!
-//! Invariant: a text that is accepted keeps its secrets in all later releases.
+//! Invariant: a later release never derives other secrets from the same text.
 
 use super::SecretProblem;
 
@@ -8,6 +8,15 @@ use super::SecretProblem;
 pub(super) const MIN_SECRET_CHARS: usize = 32;
 /// The opening and the closing character of each kind of quotes.
 const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
+
+/// A part of each line that `raftctl secret` prints, also with `--json` and when it fails.
+const PRINTED_TEXTS: [&str; 5] = [
+    "created a secret with the fingerprint",
+    "copy the file to each machine",
+    "\"fingerprint\":",
+    "{\"error\":",
+    "raftctl: ",
+];
 
 /// Returns the secret of each line that is neither empty nor a comment.
 pub(super) fn secret_lines(text: &str) -> Result<Vec<&str>, SecretProblem> {
@@ -20,6 +29,10 @@ pub(super) fn secret_lines(text: &str) -> Result<Vec<&str>, SecretProblem> {
         }
         if line.is_empty() || line.starts_with('#') {
             continue;
+        }
+
+        if PRINTED_TEXTS.iter().any(|text| line.contains(text)) {
+            return Err(SecretProblem::PrintedText { line: number });
         }
 
         let secret = trim(unquote(line));

@@ -28,7 +28,7 @@ const TABLE_WRITE_BYTES: u64 = 256 << 10;
 const MAX_FLUSH_BYTES_PER_SECOND: i64 = 1920 << 20;
 /// The number of old write-ahead log files that are kept for reuse.
 const RECYCLED_WAL_FILES: usize = 2;
-/// The minimum and the maximum number of table files that stay open. Within this range, the number is a quarter of the
+/// The minimum and the maximum number of table files that stay open. Within this range, the number is an eighth of the
 /// process's limit of open files, so that enough file descriptors are left for connections.
 const OPEN_TABLES_RANGE: (u64, u64) = (20, 128);
 /// The memtable size for records other than log entries. These records take a few hundred bytes, and are rewritten with
@@ -83,7 +83,7 @@ pub(super) fn database_options(fresh: bool) -> Options {
     // Without a limit, every table file would stay open. Their number grows with the log, until the process cannot open
     // more files. If a file was closed, reading old entries has to open it and read its index again.
     let (min_tables, max_tables) = OPEN_TABLES_RANGE;
-    let open_tables = (open_files_limit() / 4).clamp(min_tables, max_tables);
+    let open_tables = (open_files_limit() / 8).clamp(min_tables, max_tables);
     options.set_max_open_files(open_tables as i32);
     // By default, RocksDB starts 16 threads per column family at startup, although there are only a few files to open.
     options.set_max_file_opening_threads(1);

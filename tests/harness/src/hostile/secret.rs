@@ -26,7 +26,7 @@ pub(super) fn run_secret_attacks(report: &mut Report) -> Result<()> {
     let dir = report.dir().join("secret");
     let file = dir.join("cluster.secret");
     fs::create_dir_all(&dir)?;
-    fs::write(&file, SECRET)?;
+    test_support::write_private(&file, SECRET);
 
     let case = |name, reason_label, input| TlsRefusalCase {
         name,

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use anyhow::{Context as _, Result, ensure};
+use processes::Signal;
 use rustix::process::{Resource, getrlimit, setrlimit};
+use serde_json::json;
 use socket2::{Domain, Socket, Type};
 use test_support::http::{ACCEPT_EVENTS, call, connect, get, head, receive_head, subscribe};
 
@@ -47,6 +49,7 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
         return Ok(());
     }
     fill_with_idle_connections(report).context("idle connections")?;
+    send_batches_without_majority(report).context("batches without a majority")?;
     for (name, line, body) in [
         ("queries", "POST /v1/queries", "\"1\""),
         ("own_route", "GET /kv/1", ""),
@@ -225,7 +228,7 @@ fn exceed_open_files(report: &mut Report) -> Result<()> {
     get(node.port, "/livez")?;
     report
         .metrics
-        .add_at_most("idle_open_files", open_files(node)?, "count", 900);
+        .add_at_most("idle_open_files", open_files(node)?, "count", 500);
     let snapshot = call(node.port, "POST /v1/node/snapshot", "")?;
     ensure!(
         snapshot["is_new"] == true,
@@ -276,6 +279,39 @@ fn fill_with_idle_connections(report: &mut Report) -> Result<()> {
     report
         .metrics
         .add_exactly("idle_pool_refused", refused, "count", 0);
+    Ok(())
+}
+
+/// Sends a batch of small commands on each of many connections, while the followers are stopped.
+fn send_batches_without_majority(report: &mut Report) -> Result<()> {
+    let cluster = Cluster::new(Program::Kv, &report.dir().join("batches"), 3, &[])?.start()?;
+    let leader = &cluster.nodes[cluster.leader()?];
+    let pid = leader.process()?.pid();
+    for follower in cluster.nodes.iter().filter(|node| node.port != leader.port) {
+        follower.process()?.signal(Signal::STOP);
+    }
+    reset_peak_memory(pid)?;
+    let before = read_usage(pid)?;
+
+    let line = "POST /v1/batches";
+    let command = json!({"command": cluster.program.command("k", "v")});
+    let body = json!({"commands": vec![command; 1000]}).to_string();
+    let request = head(line, &[], body.len()) + &body;
+    let mut streams = Vec::new();
+    for _ in 0..1000 {
+        let mut stream = connect(leader.port)?;
+        // The node can refuse a body before it has arrived.
+        let _ = stream.write_all(request.as_bytes());
+        streams.push(stream);
+    }
+    for stream in streams {
+        receive_head(stream, line)?;
+    }
+
+    let growth_mib = read_usage(pid)?.peak.saturating_sub(before.resident_kib) / 1024;
+    report
+        .metrics
+        .add_at_most("waiting_batches_memory_growth", growth_mib, "MiB", 100);
     Ok(())
 }
 

@@ -292,7 +292,7 @@ fn call_from_other_origins(setup: &Setup) -> Result<()> {
     let reader = "reader-Tz5mC9hWk2LfY7";
     let tokens = setup.folder.join("tokens");
     let origin = free_ports(1)?[0];
-    fs::write(&tokens, format!("read,write {writer}\nread {reader}\n"))?;
+    test_support::write_private(&tokens, format!("read,write {writer}\nread {reader}\n"));
     let cluster = setup
         .node(&[
             &format!("--http-tokens={}", tokens.display()),

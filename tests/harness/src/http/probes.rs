@@ -36,10 +36,10 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
     drop(cluster);
     freeze_nodes(report).context("frozen nodes")?;
     let tokens = report.dir().join("tokens");
-    fs::write(
+    test_support::write_private(
         &tokens,
         format!("read,write,admin {TOKEN}\nread {READ_TOKEN}\n"),
-    )?;
+    );
     let flag = format!("--http-tokens={}", tokens.display());
     start_slowly(report, &flag).context("a slow start")?;
     search_for_tokens(report, &flag).context("tokens")

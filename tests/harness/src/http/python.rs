@@ -1,6 +1,5 @@
 //! Runs the scripts that use the Python client, `examples/raft_client.py`.
 
-use std::fs;
 use std::path::Path;
 use std::process::Command;
 
@@ -35,7 +34,7 @@ pub(super) fn check_client(report: &mut Report) -> Result<()> {
         let ended = processes::run("raftctl", raftctl, TIMEOUT)?;
         ensure!(ended.status.success(), "raftctl cert: {ended:?}");
     }
-    fs::write(folder.join("tokens"), format!("read,write {TOKEN}\n"))?;
+    test_support::write_private(folder.join("tokens"), format!("read,write {TOKEN}\n"));
     let mut cluster = Cluster::new(Program::Kv, &folder.join("cluster"), 1, &[])?;
     let node = &mut cluster.nodes[0];
     for (flag, file) in [

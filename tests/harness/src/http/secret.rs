@@ -45,7 +45,7 @@ fn run_scenarios(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let old = cluster.create_secret("old.secret")?;
     let new = cluster.create_secret("new.secret")?;
     for host in LISTED.into_iter().chain([JOINING]) {
-        cluster.write_secrets(host, &[&old])?;
+        cluster.write_secrets(host, &[&old]);
     }
 
     report.print_progress("three nodes form a cluster, and a fourth joins it and is removed");
@@ -119,7 +119,7 @@ fn replace_secret(
     for secrets in [&[old, new][..], &[new, old], &[new]] {
         let fingerprints: Vec<_> = secrets.iter().map(|it| &it.fingerprint).collect();
         for host in LISTED {
-            cluster.write_secrets(host, secrets)?;
+            cluster.write_secrets(host, secrets);
             eventually("the changed secrets", || {
                 let loaded = &cluster.member(host)?["secret_fingerprints"];
                 ensure!(*loaded == json!(fingerprints), "host {host} has {loaded}");
@@ -213,9 +213,9 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    fn write_secrets(&self, host: u8, secrets: &[&Secret]) -> Result<()> {
+    fn write_secrets(&self, host: u8, secrets: &[&Secret]) {
         let text: String = secrets.iter().map(|secret| secret.text.as_str()).collect();
-        Ok(fs::write(self.folder.join(format!("{host}.secret")), text)?)
+        test_support::write_private(self.folder.join(format!("{host}.secret")), text);
     }
 
     fn start(&mut self, host: u8) -> Result<()> {

@@ -3,8 +3,6 @@
 //! One released and one current node read the secret as it was saved. A further released node reads the bare secret.
 //! All three must connect to each other, so both builds derive the same key from the saved text.
 
-use std::fs;
-
 use anyhow::{Context as _, Result};
 use test_support::{TIMEOUT, wait_for};
 
@@ -182,7 +180,7 @@ fn save(cluster: &mut Cluster, id: u64, text: &str, medium: Medium) -> Result<()
     match medium.encode(&text) {
         Some(content) => {
             let path = cluster.folder.join(format!("node{id}.secret"));
-            fs::write(&path, content)?;
+            test_support::write_private(&path, content);
             flags.push(format!("--cluster-secret-file={}", path.display()));
         }
         None => variables.push(("RAFT_CLUSTER_SECRET", text)),

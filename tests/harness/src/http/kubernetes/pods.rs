@@ -226,8 +226,11 @@ impl<'a> StatefulSet<'a> {
             let folder = self.folder.join(&name).join(volume);
             fs::create_dir_all(&folder)?;
             if self.manifest.secret_volumes.contains(volume) {
-                fs::write(folder.join("tokens"), format!("read,write,admin {TOKEN}\n"))?;
-                fs::write(folder.join("cluster.secret"), CLUSTER_SECRET)?;
+                test_support::write_private(
+                    folder.join("tokens"),
+                    format!("read,write,admin {TOKEN}\n"),
+                );
+                test_support::write_private(folder.join("cluster.secret"), CLUSTER_SECRET);
             }
             let values = invocation.environment.iter_mut().map(|(_, value)| value);
             for word in invocation.words[1..].iter_mut().chain(values) {
