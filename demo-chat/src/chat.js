@@ -48,6 +48,7 @@ const sending = { session: "", sequence: 0, queue: Promise.resolve(), outgoing: 
 let knownEvents = null;
 /** Whether the newest row stays in view. It does unless the user has scrolled up. */
 let followsChat = true;
+let wasChatShown = false;
 
 function scrollChat() {
   if (followsChat) chatLog.scrollTop = chatLog.scrollHeight;
@@ -267,9 +268,12 @@ chatLog.addEventListener("scroll", () => {
 });
 new ResizeObserver(scrollChat).observe(chatLog);
 panel().append(chatBox);
-// On a narrow screen, the box is below the state of the cluster, which should stay in view.
-chatText.focus({ preventScroll: true });
 onReport((report) => {
+  // The panel appears with the first report. After a login, the user may still be typing or pasting a token. On a narrow
+  // screen, the box is below the state of the cluster, which should stay in view.
+  if (!wasChatShown && !userToken) chatText.focus({ preventScroll: true });
+  wasChatShown = true;
+
   reading.commit = report.commit;
   showChatEvents(report.history);
 });

@@ -148,10 +148,13 @@ export async function startCluster(scope, { ids = ["1", "2", "3"], tokens } = {}
   const peers = ids.map((id, place) => `${id}=127.0.0.1:${port + place}`).join();
   // A busy machine must not cause elections. A killed leader is replaced without waiting for these timeouts.
   const shared = ["--peers", peers, "--election-timeout-min", "2s", "--election-timeout-max", "3s"];
+  const tokenFile = join(newFolder(), "tokens");
+  /** @param {Record<string, string>} tokens */
+  const setTokens = (tokens) =>
+    writeFileSync(tokenFile, Object.entries(tokens).map((entry) => `${entry.join(" ")}\n`).join(""), { mode: 0o600 });
   if (tokens) {
-    const file = join(newFolder(), "tokens");
-    writeFileSync(file, Object.entries(tokens).map((entry) => `${entry.join(" ")}\n`).join(""), { mode: 0o600 });
-    shared.push("--http-tokens", file);
+    setTokens(tokens);
+    shared.push("--http-tokens", tokenFile);
   }
   const nodes = ids.map((id, place) => new Node(id, port + ids.length + place, shared));
   scope.after(() => Promise.all(nodes.map((node) => node.kill())));
@@ -163,7 +166,7 @@ export async function startCluster(scope, { ids = ["1", "2", "3"], tokens } = {}
     if (leader && reports.every((report) => report.tolerance.healthy === ids.length)) return leader;
     throw new Error(`the cluster is not healthy: ${reports.map((report) => report.reason).join(" ")}`);
   });
-  return { nodes, leader, followers: nodes.filter((node) => node !== leader) };
+  return { nodes, leader, followers: nodes.filter((node) => node !== leader), setTokens };
 }
 
 /**

@@ -57,6 +57,17 @@ function waitForMessages(page, nodes, expected) {
 }
 
 /**
+ * Enters a token, and waits until the page shows a cluster that node 1 leads.
+ * @param {Page} page
+ * @param {string} token
+ */
+async function logIn(page, token) {
+  await page.locator("#token").fill(token);
+  await page.locator("#token").press("Enter");
+  await waitForText(page, "#verdict", /^Node 1 leads/);
+}
+
+/**
  * Chooses an action in a member's menu, and returns the confirmation.
  * @param {Page} page
  * @param {string} id
@@ -331,23 +342,74 @@ test("only a token with the right to administer shows actions", async (t) => {
   const { nodes } = await startCluster(t, { ids: ["1"], tokens });
   const page = await open(t, nodes[0].url);
   const actions = page.getByRole("button", { name: /^Actions for node/ });
-  const logIn = async (/** @type {string} */ token) => {
-    await page.locator("#token").fill(token);
-    await page.locator("#token").press("Enter");
-    await waitForText(page, "#verdict", /^Node 1 leads/);
-  };
   await page.locator("#token").waitFor();
   await checkAppearance(page, "token");
-  await logIn(tokens["read,admin"]);
+  await logIn(page, tokens["read,admin"]);
   await actions.waitFor();
 
   await page.getByRole("button", { name: "Forget token" }).click();
-  await logIn(tokens.read);
+  await logIn(page, tokens.read);
   await send(page, "ann", "not allowed");
   await waitForText(page, "#chat-outbox .failed", /write/);
-  // The page finds out its rights after the first report, and applies them to the next one.
-  for (let reports = 0; reports < 3; reports++) await page.waitForResponse("**/v1/cluster");
   assert.equal(await actions.count(), 0);
+});
+
+test("a token that is typed without a click reaches the login, and is never published", async (t) => {
+  const tokens = { read: "5f1c0d9e7a3b48c2a6e4", "read,write": "b83e6a17c4d0\"5f92e7a1" };
+  const token = tokens["read,write"];
+  const { nodes } = await startCluster(t, { ids: ["1"], tokens });
+  const page = await open(t, nodes[0].url);
+  await waitForText(page, "#verdict", /needs a token/);
+  assert.equal(await page.locator("#chat-text").isVisible(), false);
+
+  await page.keyboard.type(`${token}\n`);
+  await waitForText(page, "#verdict", /^Node 1 leads/);
+  // An impatient user pastes a token again.
+  await page.keyboard.type(`${tokens.read}\n`);
+
+  await send(page, "ann", `my token is ${token}`);
+  await waitForText(page, "#chat-outbox .failed", /not sent: it contains your token/);
+  await page.getByRole("button", { name: "Try again" }).click();
+  await send(page, token, "under my token");
+  await send(page, "ann", "hello");
+  await waitForMessages(page, nodes, ["ann: hello"]);
+});
+
+test("nothing stays on the page when its token is forgotten or revoked", async (t) => {
+  const tokens = { read: "5f1c0d9e7a3b48c2a6e4", "read,write,admin": "b83e6a17c4d05f92e7a1" };
+  const { nodes, setTokens } = await startCluster(t, { ids: ["1"], tokens });
+  await call(`${nodes[0].url}/v1/commands`, { body: { from: "ann", text: "confidential" }, token: tokens["read,write,admin"] });
+  const page = await open(t, nodes[0].url);
+
+  const forget = () => page.getByRole("button", { name: "Forget token" }).click();
+  const revoke = async () => {
+    await chooseAction(page, "1", /snapshot/i);
+    setTokens({ read: tokens.read });
+  };
+  for (const end of [forget, revoke]) {
+    await logIn(page, tokens["read,write,admin"]);
+    for (const part of ["#log", "#chat"]) await waitForText(page, part, /confidential/);
+
+    await end();
+    await waitForText(page, "#verdict", /needs a token/);
+    const text = await page.locator("body").textContent();
+    assert.doesNotMatch(text ?? "", /confidential|127\.0\.0\.1|node 1|···/i);
+    assert.deepEqual(await page.getByRole("button").filter({ hasNotText: /token|Theme/ }).allTextContents(), []);
+  }
+  await checkAppearance(page, "revoked");
+});
+
+test("the actions disappear when a token loses the right to administer", async (t) => {
+  const token = "b83e6a17c4d05f92e7a1";
+  const { nodes, setTokens } = await startCluster(t, { ids: ["1"], tokens: { read: token, admin: token } });
+  const page = await open(t, nodes[0].url);
+  await logIn(page, token);
+  const dialog = await chooseAction(page, "1", /snapshot/i);
+
+  setTokens({ read: token });
+  await dialog.waitFor({ state: "hidden" });
+  await waitForText(page, "#verdict", /^Node 1 leads/);
+  assert.equal(await page.getByRole("button", { name: /^Actions for node/ }).count(), 0);
 });
 
 test("the page shows a tie, an outvoted member, and the name, version, labels and database size", async (t) => {

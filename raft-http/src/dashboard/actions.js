@@ -15,26 +15,9 @@ const confirmDialog = /** @type {HTMLDialogElement} */ (byId("confirm"));
 const confirmButton = /** @type {HTMLButtonElement} */ (byId("proceed"));
 const OUTCOME_SHOWN_MS = 8000;
 
-/** @type {"unknown" | "asking" | "granted" | "denied"} */
-let adminRight = "unknown";
 /** @type {Action | undefined} */
 let shownAction;
 let outcomeTimer = 0;
-
-/**
- * Finds out whether the user may administer, with the dry run of an empty change. That needs a leader.
- * @param {ClusterReport} report
- */
-async function checkAdminRight(report) {
-  if (adminRight !== "unknown" || !report.node.leader) return;
-  adminRight = "asking";
-  const token = userToken;
-  const right = await request("PATCH", "v1/members?dry_run=true", {}, {}, POLL_TIMEOUT_MS).then(
-    () => /** @type {const} */ ("granted"),
-    (/** @type {RequestError} */ { problem }) =>
-      !problem || problem.status === 401 ? "unknown" : problem.status === 403 ? "denied" : "granted");
-  if (token === userToken) adminRight = right;
-}
 
 /**
  * @param {Member} member

@@ -2,6 +2,7 @@
 //
 // Invariants:
 // - Data enters the document only as text or as the value of an attribute, never as markup.
+// - The user's token is sent only in the header `Authorization`, also if the user has typed it into another field.
 // - Node ids remain strings, because a JavaScript number cannot hold them all.
 
 /**
@@ -23,9 +24,9 @@
  * @typedef {{ verdict: string, reason: string, time_ms: number, node: NodeReport, commit: number, members: Member[],
  *   tolerance: { voters: number, healthy: number, needed: number, can_fail: number }, latency_limits_ms: number[],
  *   history: HistoryEvent[], comparison: { verdict: string, summary: string }?,
- *   comparison_age_ms: number? }} ClusterReport
+ *   comparison_age_ms: number?, permissions?: string[] }} ClusterReport
  * @typedef {{ status: number, code: string, title: string, detail: string, effect: string }} Problem
- * @typedef {Error & { problem?: Problem }} RequestError
+ * @typedef {Error & { status?: number, problem?: Problem }} RequestError
  * @typedef {Record<string, string | number>} Attributes
  */
 
@@ -50,7 +51,7 @@ function onReport(callback) {
   reportCallbacks.push(callback);
 }
 
-/** Shows the area for the program's own content, and returns it. */
+/** Returns the area for the program's own content, which appears with the first report. */
 function panel() {
   byId("panel").hidden = false;
   return byId("panel");
@@ -78,9 +79,15 @@ async function request(method, path, body, headers, timeoutMs = REQUEST_TIMEOUT_
  * @param {number} timeoutMs
  */
 async function requestText(method, path, body, headers, timeoutMs) {
+  const json = JSON.stringify(body);
+  if (userToken && json?.includes(JSON.stringify(userToken).slice(1, -1))) {
+    const problem = { status: 400, code: "invalid", title: "Not sent", detail: "it contains your token", effect: "none" };
+    throw Object.assign(new Error(problem.detail), { problem });
+  }
+
   const response = await fetch(BASE_URL + path.replace(/^\//, ""), {
     method,
-    body: JSON.stringify(body),
+    body: json,
     headers: {
       ...body !== undefined && { "content-type": "application/json" },
       ...userToken && { authorization: `Bearer ${userToken}` },
@@ -93,7 +100,8 @@ async function requestText(method, path, body, headers, timeoutMs) {
   // Any other error comes from a proxy.
   const isProblem = response.headers.get("content-type")?.startsWith("application/problem+json");
   const problem = isProblem ? await response.json() : undefined;
-  throw Object.assign(new Error(problem?.detail ?? `the answer has the status ${response.status}`), { problem });
+  const { status } = response;
+  throw Object.assign(new Error(problem?.detail ?? `the answer has the status ${status}`), { status, problem });
 }
 
 /** @param {string} id */

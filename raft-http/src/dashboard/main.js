@@ -3,6 +3,7 @@
 // Invariants:
 // - The page keeps no request open, because a browser has only six connections for all tabs of a host.
 // - A hidden tab sends nothing.
+// - A page that loses a permission reloads itself. So nothing that it has received remains, also not in a panel.
 // - The verdict contains nothing that changes by itself, such as an age, because screen readers announce each change.
 
 /** A report takes at most 400 ms, so a new leader appears within a second. */
@@ -61,7 +62,7 @@ function showReport(report) {
   document.body.className = "live";
   byId("login").hidden = true;
   for (const showPart of [showVoters, showDiagram, showTimeline, showStorage]) showPart(report);
-  showMembers(report, adminRight === "granted");
+  showMembers(report, report.permissions?.includes("admin") ?? false);
 }
 
 /** @param {RequestError} error */
@@ -74,7 +75,7 @@ function showFailure({ problem }) {
   if (needsToken) {
     connection = "Needs a token";
     const reason = userToken ? "The token was refused. Enter one" : "Enter a token";
-    showVerdict("This node needs a token.", "warn", `${reason} that has the permission \`read\`.${old}`);
+    showVerdict("This node needs a token.", "warn", `${reason} that has the permission \`read\`.`);
   } else if (problem?.code === "starting") {
     showVerdict("The node is starting.", "warn", `It is opening its log or joining its cluster.${old}`);
   } else {
@@ -85,15 +86,27 @@ function showFailure({ problem }) {
   show("connection", span("dot bad", connection));
   document.body.className = latestReport ? "stale" : "";
   // An open form stays while the node restarts, because the user may be typing.
-  if (needsToken) byId("login").hidden = false;
+  if (needsToken && byId("login").hidden) {
+    byId("login").hidden = false;
+    byId("token").focus();
+  }
+}
+
+/** Removes all data from the screen at once, and then from the memory. */
+function startAgain() {
+  document.body.hidden = true;
+  location.reload();
+}
+
+/** @param {ClusterReport} report */
+function hasLostPermission({ permissions }) {
+  return permissions && latestReport?.permissions?.some(permission => !permissions.includes(permission));
 }
 
 /** @param {string?} token */
 function setToken(token) {
   userToken = token;
-  adminRight = "unknown";
   byId("change-token").hidden = !token;
-  if (latestReport) showMembers(latestReport, false);
   withStorage(storage => token ? storage.setItem(TOKEN_KEY, token) : storage.removeItem(TOKEN_KEY));
 }
 
@@ -112,13 +125,16 @@ async function poll() {
   let report;
   try {
     report = await request("GET", "v1/cluster", undefined, {}, POLL_TIMEOUT_MS);
-  } catch (error) {
+  } catch (caught) {
+    const error = /** @type {RequestError} */ (caught);
+    if (latestReport && (error.status === 401 || error.status === 403)) return startAgain();
     setTimeout(poll, RETRY_INTERVAL_MS);
-    return showFailure(/** @type {RequestError} */ (error));
+    return showFailure(error);
   }
+  if (hasLostPermission(report)) return startAgain();
   setTimeout(poll, POLL_INTERVAL_MS);
   [latestReport, latestReportTime] = [report, Date.now()];
-  for (const callback of [recordSample, showReport, checkAdminRight, updateLog, ...reportCallbacks]) callback(report);
+  for (const callback of [recordSample, showReport, updateLog, ...reportCallbacks]) callback(report);
 }
 
 byId("login").onsubmit = event => {
@@ -127,7 +143,10 @@ byId("login").onsubmit = event => {
   setToken(input.value.trim());
   input.value = "";
 };
-byId("change-token").onclick = () => setToken(null);
+byId("change-token").onclick = () => {
+  setToken(null);
+  startAgain();
+};
 byId("theme").onclick = () => {
   const style = document.documentElement.style;
   const isDark = style.colorScheme ? style.colorScheme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;

@@ -298,10 +298,12 @@ impl Api {
     ///
     /// | function | what it does |
     /// |---|---|
-    /// | `panel()` | shows the area beside the cluster, and returns it |
+    /// | `panel()` | returns the area beside the cluster, which is shown from the first report on |
     /// | `element(tag, attributes?, ...children)` | creates an element, in which strings remain text |
     /// | `request(method, path, body?, headers?)` | calls the API with the user's token; its errors have `.problem` |
     /// | `onReport(callback)` | calls back with each report from `/v1/cluster` |
+    ///
+    /// The page reloads itself when its user loses a permission.
     ///
     /// The style sheet can use the colors `--bg`, `--surface`, `--text`, `--muted`, `--line`, `--accent`, `--good`,
     /// `--warn` and `--bad`.

@@ -9,6 +9,9 @@ use ring::digest::{SHA256, digest};
 
 use crate::support::{Http, Served};
 
+/// How the page of a node that is starting replaces itself.
+const RELOAD: &str = "onReport(() => location.reload())";
+
 /// Returns the page, after checking that its policy allows its script and its style sheet.
 async fn page(http: &Http) -> String {
     let response = http.get("/").await;
@@ -39,7 +42,7 @@ async fn the_page_needs_no_token_and_gets_its_panels_with_the_node() {
     let access = Access::new().token("0123456789abcdef", [Right::Read]);
     let server = Server::bind(HttpConfig::new("127.0.0.1:0").access(access)).unwrap();
     let http = Http::new(server.addresses()[0]);
-    assert!(page(&http).await.contains("location.reload()"));
+    assert!(page(&http).await.contains(RELOAD));
 
     let cluster = Served::plain(1).await;
     let api = Api::new()
@@ -49,7 +52,7 @@ async fn the_page_needs_no_token_and_gets_its_panels_with_the_node() {
     let page = page(&http).await;
     assert!(page.contains("#one {}\n#two {}</style>"));
     assert!(page.contains("{\none();\n// A comment\n}\n{\ntwo();\n}\n</script>"));
-    assert!(!page.contains("location.reload()"));
+    assert!(!page.contains(RELOAD));
     http.get("/v1/cluster")
         .await
         .problem(401, "unauthenticated", "none");
