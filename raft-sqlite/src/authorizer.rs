@@ -98,6 +98,9 @@ pub(crate) struct Authorizer {
     pub(crate) may_have_changed_schema: bool,
     /// The tables that an `ALTER TABLE` has named, in lower case.
     pub(crate) altered_tables: BTreeSet<String>,
+    last_altered_table: String,
+    /// The tables that were dropped, or have lost an index or a column, in lower case.
+    pub(crate) reduced_tables: BTreeSet<String>,
     pub(crate) changed_tables: ChangedTables,
     /// Whether the previous request was SQLite's own update of a root page, as in `DROP TABLE`.
     is_moving_root_page: bool,
@@ -133,6 +136,25 @@ impl Authorizer {
         }
     }
 
+    fn record_schema_change(&mut self, action: AuthAction<'_>) {
+        match action {
+            AuthAction::AlterTable { table_name, .. } => {
+                self.last_altered_table = table_name.to_ascii_lowercase();
+                self.altered_tables.insert(self.last_altered_table.clone());
+            }
+            // Only this internal function tells `DROP COLUMN` from the other forms of `ALTER TABLE`.
+            AuthAction::Function {
+                function_name: "sqlite_drop_column",
+            } => {
+                self.reduced_tables.insert(self.last_altered_table.clone());
+            }
+            AuthAction::DropTable { table_name } | AuthAction::DropIndex { table_name, .. } => {
+                self.reduced_tables.insert(table_name.to_ascii_lowercase());
+            }
+            _ => {}
+        }
+    }
+
     fn decide(
         &mut self,
         access: Access,
@@ -142,9 +164,7 @@ impl Authorizer {
 
         let is_temporary = request.database_name == Some("temp");
         let is_moving_root_page = std::mem::take(&mut self.is_moving_root_page);
-        if let AlterTable { table_name, .. } = request.action {
-            self.altered_tables.insert(table_name.to_ascii_lowercase());
-        }
+        self.record_schema_change(request.action);
 
         let (names, changes_schema) = match request.action {
             Select | Recursive | Function { .. } | Reindex { .. } => {

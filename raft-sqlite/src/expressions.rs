@@ -128,7 +128,11 @@ impl Table {
             .indexes
             .keys()
             .any(|name| !before.indexes.contains_key(name));
-        has_new_index || self.uses() != before.uses()
+        // A dropped use of a name and a new use can add up to the same count.
+        let is_reduced =
+            guard::has_reduced_table(&before.name) || guard::has_reduced_table(&self.name);
+
+        has_new_index || is_reduced || self.uses() != before.uses()
     }
 
     /// Counts how often the expressions may contain the name of each column. Unlike a list of the added names, this also

@@ -227,6 +227,12 @@ pub(crate) fn altered_tables() -> BTreeSet<String> {
     with_running(|running| running.authorizer.altered_tables.clone()).unwrap_or_default()
 }
 
+/// Whether the running command has dropped `table`, or one of its indexes or columns.
+pub(crate) fn has_reduced_table(table: &str) -> bool {
+    let table = table.to_ascii_lowercase();
+    with_running(|running| running.authorizer.reduced_tables.contains(&table)).unwrap_or(false)
+}
+
 /// Returns the tables that the statements change which the running migration has prepared since the last call.
 pub(crate) fn take_changed_tables() -> ChangedTables {
     with_running(|running| std::mem::take(&mut running.authorizer.changed_tables))

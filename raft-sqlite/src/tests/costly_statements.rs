@@ -55,6 +55,7 @@ fn a_change_of_the_schema_reads_only_the_tables_that_it_can_affect() {
         // A migration also checks the foreign keys of the tables that it changes, and of their children.
         ("ALTER TABLE large ADD COLUMN stat", false, true),
         ("ALTER TABLE large RENAME TO huge", false, true),
+        ("ALTER TABLE large ALTER state DROP NOT NULL", false, true),
         ("ALTER TABLE parents RENAME TO mothers", false, true),
         ("ALTER TABLE large RENAME COLUMN state TO phase", true, true),
         ("ALTER TABLE large ADD COLUMN DONE", true, true),
