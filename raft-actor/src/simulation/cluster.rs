@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Counts its commands. A command is the number of milliseconds that it takes, and the response is its log time.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
-pub(super) struct Counter(u64);
+pub(super) struct Counter(pub(super) u64);
 
 impl SimpleStateMachine for Counter {
     type Command = u64;
@@ -95,6 +95,10 @@ impl Cluster {
     }
 
     pub(super) fn start(&mut self, id: u64) {
+        self.start_with(id, Counter::default());
+    }
+
+    pub(super) fn start_with(&mut self, id: u64, machine: impl BytesStateMachine) {
         let peers = self.ids().map(|id| (NodeId(id), format!("127.0.0.1:{id}")));
         let config = Config::new(NodeId(id)).peers(peers);
         let disk = &self.disks[id as usize - 1];
@@ -102,8 +106,7 @@ impl Cluster {
 
         // With the small limit of `Node::start`, a leader would refuse a backlog.
         let unapplied_bytes = 1 << 20;
-        let mut node =
-            Node::start_at(config, disk, Counter::default(), now, 1, unapplied_bytes).unwrap();
+        let mut node = Node::start_at(config, disk, machine, now, 1, unapplied_bytes).unwrap();
         node.base = self.base;
         node.group.handle(now, Event::Started);
         self.nodes.insert(id, node);

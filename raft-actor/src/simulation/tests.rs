@@ -1,8 +1,10 @@
 //! Lets unit tests run a simulated node on a Raft state that the test has prepared. The submodules test one node or a
 //! cluster step by step, in situations that random faults rarely reach.
 
+mod conversion;
 mod database;
 mod formation;
+mod minority;
 mod outnumbered;
 mod reads;
 mod replay;

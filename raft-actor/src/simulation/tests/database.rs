@@ -28,6 +28,7 @@ pub(super) struct State {
     /// The response to every command.
     pub(super) response: u8,
     pub(super) fails_to_commit: bool,
+    pub(super) lacks_checksums: bool,
     /// The library version in the last call of `next_deadline`.
     pub(super) deadline_library: Option<u32>,
     /// What a snapshot contains instead of the current content.
@@ -95,6 +96,15 @@ impl DiskHook for Database {
 
     fn read_handle(&self) -> Option<Weak<dyn Any + Send + Sync>> {
         Some(Arc::downgrade(&self.0) as Weak<_>)
+    }
+
+    fn lacks_checksums(&self) -> bool {
+        self.lock().lacks_checksums
+    }
+
+    fn switch_to_converted(&mut self) -> Result<(), Fatal> {
+        self.lock().lacks_checksums = false;
+        Ok(())
     }
 
     fn records(&self, from: u64) -> Result<Vec<Vec<u8>>, Fatal> {
