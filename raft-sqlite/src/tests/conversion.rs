@@ -1,18 +1,23 @@
 //! When the nodes of a cluster add checksums to their databases.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::fs;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use raft_actor::comparison::Verdict;
 use raft_actor::monitoring::NotReady;
 use raft_actor::testing::TestCluster;
 use raft_actor::{Config, NodeId};
+use rusqlite::functions::FunctionFlags;
 use test_support::asynchronous::wait_until;
 
 use super::cluster::{select, start_with_users};
 use super::patient;
-use crate::{Connection, Db, checksum};
+use crate::{Application, Connection, Context, Db, Error, Options, checksum};
 
 /// Too large to be converted at once.
 const LARGE: &str = "CREATE TABLE large AS
@@ -22,7 +27,12 @@ fn at_version_3(config: Config) -> Config {
     patient(config).at_library_version(3)
 }
 
-async fn has_checksums(db: &Db) -> bool {
+fn file_names(folder: &Path) -> Vec<OsString> {
+    let entries = folder.read_dir().unwrap();
+    entries.map(|it| it.unwrap().file_name()).collect()
+}
+
+async fn has_checksums<A: Application>(db: &Db<A>) -> bool {
     let file = db.stale().file().await;
     file.is_ok_and(|file| checksum::is_on(&file).unwrap())
 }
@@ -140,12 +150,7 @@ async fn the_only_voter_converts_a_large_database_at_its_next_start() {
     fs::write(state.join("trial/db"), "incomplete").unwrap();
 
     let db = Db::start(patient(cluster.config(NodeId(1)))).await.unwrap();
-    let folders: Vec<_> = state
-        .read_dir()
-        .unwrap()
-        .map(|it| it.unwrap().file_name())
-        .collect();
-    assert_eq!(folders, ["2"]);
+    assert_eq!(file_names(&state), ["2"]);
     assert_eq!(select(&db, "SELECT count(*) FROM large").await, "600");
     assert!(has_checksums(&db).await && warning(&db).await.is_none());
     shut_down(&[db]).await;
@@ -168,6 +173,72 @@ async fn a_node_whose_conversion_fails_serves_and_warns_and_the_others_take_thei
     assert!(warning(&nodes[0]).await.is_some() && !has_checksums(&nodes[0]).await);
     assert_eq!(select(&nodes[0], "SELECT count(*) FROM large").await, "600");
     shut_down(&nodes).await;
+}
+
+static IS_SLOW: AtomicBool = AtomicBool::new(false);
+
+/// Has a function that takes 20 ms while [`IS_SLOW`] is set.
+struct Slow;
+
+impl Application for Slow {
+    type Command = ();
+    type Response = ();
+
+    fn apply(_: &Connection, _: Context, (): &()) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn setup(db: &Connection) -> rusqlite::Result<()> {
+        db.create_scalar_function("slow", 1, FunctionFlags::SQLITE_DETERMINISTIC, |_| {
+            if IS_SLOW.load(Ordering::SeqCst) {
+                std::thread::sleep(Duration::from_millis(20));
+            }
+            Ok(true)
+        })
+    }
+}
+
+async fn start_slow(config: Config) -> Db<Slow> {
+    // SQLite looks for a cancellation after a number of steps, which the additions reach within a few rows.
+    let schema = format!(
+        "CREATE TABLE large (i, bytes); CREATE INDEX i ON large (i) WHERE slow(i{})",
+        " + 1".repeat(900)
+    );
+    let options = Options::new().initial_schema(schema);
+    Db::<Slow>::start_with(config, options).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_shutdown_cancels_a_conversion_and_the_next_start_repeats_it() {
+    const ROWS: &str = "INSERT INTO large
+        WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1000) SELECT i, zeroblob(6000) FROM n";
+
+    let cluster = TestCluster::new(2).unwrap();
+    let configs = cluster.configs().into_iter().map(at_version_3);
+    let nodes = join_all(configs.map(start_slow)).await;
+    nodes[0].execute(ROWS, []).await.unwrap();
+    nodes[1].file().await.unwrap();
+
+    // The conversion checks the index, which now takes 20 s.
+    IS_SLOW.store(true, Ordering::SeqCst);
+    for db in &nodes {
+        db.raft().allow_upgrade().await.unwrap();
+    }
+    let state = cluster.data_dir(NodeId(1)).join("state");
+    wait_until("the conversion", async || state.join("trial").exists()).await;
+
+    nodes[0].raft().shutdown().await.unwrap();
+    assert_eq!(file_names(&state), ["1"]);
+
+    IS_SLOW.store(false, Ordering::SeqCst);
+    let db = start_slow(patient(cluster.config(NodeId(1)))).await;
+    wait_until("the checksums", async || has_checksums(&db).await).await;
+    let count = db.query_row("SELECT count(*) FROM large", [], |row| row.get::<_, u32>(0));
+    assert_eq!(count.await.unwrap(), 1000);
+
+    for db in [&db, &nodes[1]] {
+        db.raft().shutdown().await.unwrap();
+    }
 }
 
 #[tokio::test]
