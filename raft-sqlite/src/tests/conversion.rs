@@ -21,7 +21,7 @@ use crate::{Application, Connection, Context, Db, Error, Options, checksum};
 
 /// Too large to be converted at once.
 const LARGE: &str = "CREATE TABLE large AS
-    WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 600) SELECT i, randomblob(10000) FROM n";
+    WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 600) SELECT i, printf('%010000d', i) FROM n";
 
 fn at_version_3(config: Config) -> Config {
     patient(config).at_library_version(3)
