@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -21,6 +21,8 @@ use raft_actor::{NodeId, RaftActor};
 use raft_http::axum::{Router, extract::Path, response::IntoResponse, routing};
 use raft_http::wire::{Code, Problem};
 use serde_json::json;
+
+use crate::platform::create_private_file;
 
 /// The end of an error about a port.
 pub(crate) const PORT_ADVICE: &str =
@@ -189,8 +191,8 @@ impl Demo {
             .args(self.arguments(id))
             .args(["--plain", "--supervised"])
             .stdin(Stdio::piped())
-            .stdout(File::create(self.path(id, ".out"))?)
-            .stderr(File::create(self.path(id, ".log"))?)
+            .stdout(create_private_file(&self.path(id, ".out"))?)
+            .stderr(create_private_file(&self.path(id, ".log"))?)
             .spawn()
     }
 

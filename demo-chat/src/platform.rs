@@ -1,8 +1,12 @@
-//! What differs between operating systems: signals, line ends, and the user's name.
+//! What differs between operating systems: signals, line ends, private files, and the user's name.
 //!
 //! Invariant: no signal is lost when a future that waits for it is dropped.
 
+use std::fs::File;
 use std::io;
+#[cfg(unix)]
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::path::Path;
 
 #[cfg(unix)]
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -110,4 +114,17 @@ pub(crate) async fn hangup() {
 #[cfg(windows)]
 pub(crate) async fn hangup() {
     std::future::pending().await
+}
+
+/// Creates or empties a file, which only this user can then read. On Windows, it has the access list of its folder.
+pub(crate) fn create_private_file(path: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    #[cfg(unix)]
+    options.mode(0o600);
+    let file = options.write(true).create(true).truncate(true).open(path)?;
+
+    // An existing file has kept its permissions.
+    #[cfg(unix)]
+    file.set_permissions(std::fs::Permissions::from_mode(0o600))?;
+    Ok(file)
 }

@@ -41,6 +41,7 @@ fn the_demo_kills_and_restarts_its_nodes_and_they_end_with_node_1() {
     std::fs::create_dir_all(&data).unwrap();
     let log = format!("{data}/node1.log");
     let stderr = std::fs::File::create(&log).unwrap();
+    std::fs::write(format!("{data}/node2.out"), "from an earlier demo").unwrap();
     let node_1 = Process(
         demo(http)
             .stdin(Stdio::piped())
@@ -57,6 +58,15 @@ fn the_demo_kills_and_restarts_its_nodes_and_they_end_with_node_1() {
         matches!(report["node"]["leader"].as_str(), Some("2" | "3"))
             && report["members"][2]["priority"] == 1
     });
+
+    // These files have the messages.
+    #[cfg(unix)]
+    for name in ["node2.out", "node3.out", "node3.log"] {
+        use std::os::unix::fs::PermissionsExt as _;
+
+        let metadata = std::fs::metadata(format!("{data}/{name}")).unwrap();
+        assert_eq!(metadata.permissions().mode() & 0o077, 0, "{name}");
+    }
 
     let mut second = Process(demo(0).stderr(Stdio::piped()).spawn().unwrap());
     wait_until("the end of a second demo", || {
