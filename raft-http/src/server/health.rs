@@ -1,6 +1,7 @@
 //! Health checks for supervisors and load balancers, and metrics.
 //!
-//! The health checks need no credentials and accept any `Host`, because probes can send neither.
+//! The health checks need no credentials and accept any `Host`, because probes can send neither. So their answers
+//! contain no text from the program.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +56,11 @@ async fn check_ready(node: &Node) -> Result<Health, Problem> {
         | NotReady::ProgramTooOld
         | NotReady::Outvoted => Code::NotReady,
         NotReady::Leaving | NotReady::ShuttingDown => Code::ShuttingDown,
-        NotReady::Failed(_) => Code::Failed,
+        // The cause can quote a command or a row.
+        NotReady::Failed(_) => {
+            let detail = "the node has failed: its log and `raftctl status` name the cause";
+            return Err(Problem::new(Code::Failed, detail));
+        }
         _ => Code::NotReady,
     };
     Err(Problem::new(code, why))

@@ -394,3 +394,37 @@ mod slow {
         .await;
     }
 }
+
+#[tokio::test]
+async fn health_checks_do_not_quote_why_a_node_has_failed() {
+    #[derive(Default, serde::Serialize, serde::Deserialize)]
+    struct Panics;
+
+    impl raft_actor::SimpleStateMachine for Panics {
+        type Command = String;
+        type Response = ();
+
+        fn apply(&mut self, _: raft_actor::EntryContext, text: String) {
+            panic!("cannot handle {text}");
+        }
+    }
+
+    let nodes = crate::support::single_node()
+        .start_with(|| Panics)
+        .await
+        .unwrap();
+    let cluster = Served::serve(nodes, 1, raft_http::Api::of::<Panics>, |config| config).await;
+    let http = cluster.http(1);
+    http.post("/v1/commands", json!("confidential")).await;
+    cluster.raft(1).ended().await.unwrap_err();
+
+    for path in ["/livez", "/readyz", "/leader"] {
+        let problem = http.get(path).await.problem(503, "failed", "none");
+        assert!(!problem.to_string().contains("confidential"), "{problem}");
+    }
+    let report = http.get("/v1/node").await.ok();
+    assert!(
+        report.to_string().contains("cannot handle confidential"),
+        "{report}"
+    );
+}
