@@ -21,6 +21,7 @@ use tokio::task::{JoinSet, yield_now};
 use tokio::time::timeout;
 
 use super::jobs::{JobSender, ReplyFn};
+use crate::wire::Json;
 
 /// The maximum number of single queries in a group. Larger groups are no faster.
 const MAX_SINGLE_QUERIES: usize = 64;
@@ -28,30 +29,30 @@ const MAX_SINGLE_QUERIES: usize = 64;
 const MAX_YIELD_TIME: Duration = Duration::from_millis(10);
 
 /// A query that has not started.
-pub(in crate::server) struct Call<Q> {
-    pub(super) query: Q,
+pub(in crate::server) struct Call {
+    pub(super) query: Json,
     pub(super) reply: ReplyFn,
 }
 
 /// A query in a group.
-pub(super) struct WaitingCall<Q> {
-    pub(super) call: Call<Q>,
+pub(super) struct WaitingCall {
+    pub(super) call: Call,
     /// Has a strong reference as long as the query's request exists.
     pub(super) client: Weak<()>,
     pub(super) request_task: Option<JobSender>,
 }
 
 /// Queries that one task confirms and starts.
-pub(super) struct Group<Q> {
+pub(super) struct Group {
     pub(super) consistency: Consistency,
     /// Whether the group is for several requests with one query each, instead of one request.
     pub(super) is_shared: bool,
-    calls: Mutex<VecDeque<WaitingCall<Q>>>,
+    calls: Mutex<VecDeque<WaitingCall>>,
     /// The requests' shares of the limit on unconfirmed requests.
     unconfirmed: Mutex<Vec<OwnedSemaphorePermit>>,
 }
 
-impl<Q> Group<Q> {
+impl Group {
     fn new(consistency: Consistency, is_shared: bool) -> Self {
         Self {
             consistency,
@@ -62,12 +63,12 @@ impl<Q> Group<Q> {
     }
 
     /// Returns the queries that have not started, oldest first.
-    pub(super) fn calls(&self) -> MutexGuard<'_, VecDeque<WaitingCall<Q>>> {
+    pub(super) fn calls(&self) -> MutexGuard<'_, VecDeque<WaitingCall>> {
         lock(&self.calls)
     }
 
     /// Removes the oldest query that is still wanted. A read can put a query back after its request was dropped.
-    pub(super) fn next_call(&self) -> Option<WaitingCall<Q>> {
+    pub(super) fn next_call(&self) -> Option<WaitingCall> {
         let mut calls = self.calls();
         std::iter::from_fn(|| calls.pop_front()).find(|waiting| waiting.client.strong_count() > 0)
     }
@@ -78,22 +79,22 @@ impl<Q> Group<Q> {
 }
 
 /// Drops the remaining queries when their task ends, for example with its runtime. Otherwise, their requests would hang.
-struct ClearOnDrop<Q>(Arc<Group<Q>>);
+struct ClearOnDrop(Arc<Group>);
 
-impl<Q> Drop for ClearOnDrop<Q> {
+impl Drop for ClearOnDrop {
     fn drop(&mut self) {
         self.0.calls().clear();
     }
 }
 
 /// A shared group with its task, which is aborted when the last request has left.
-struct SharedGroup<Q> {
-    group: Arc<Group<Q>>,
+struct SharedGroup {
+    group: Arc<Group>,
     runtime: runtime::Id,
     _task: JoinSet<()>,
 }
 
-impl<Q> SharedGroup<Q> {
+impl SharedGroup {
     /// Only requests on the same runtime share a task, because a runtime may stop when its own requests have ended.
     fn accepts(&self, consistency: Consistency) -> bool {
         self.runtime == runtime::Handle::current().id()
@@ -103,8 +104,8 @@ impl<Q> SharedGroup<Q> {
 }
 
 /// The valid queries of a request.
-pub(super) struct Queries<Q> {
-    pub(super) calls: Vec<Call<Q>>,
+pub(super) struct Queries {
+    pub(super) calls: Vec<Call>,
     pub(super) consistency: Consistency,
     /// The request's share of the limit on unconfirmed requests.
     pub(super) unconfirmed: Option<OwnedSemaphorePermit>,
@@ -113,15 +114,15 @@ pub(super) struct Queries<Q> {
 }
 
 /// Keeps the queries of a request in their group. Dropping it cancels them.
-pub(super) struct CancelGuard<Q> {
-    group: Arc<Group<Q>>,
+pub(super) struct CancelGuard {
+    group: Arc<Group>,
     client: Arc<()>,
     /// Keeps the task of a shared group running.
-    shared: Option<Arc<SharedGroup<Q>>>,
+    shared: Option<Arc<SharedGroup>>,
     _request: Arc<()>,
 }
 
-impl<Q> Drop for CancelGuard<Q> {
+impl Drop for CancelGuard {
     fn drop(&mut self) {
         let client = Arc::downgrade(&self.client);
         let mut calls = self.group.calls();
@@ -130,14 +131,14 @@ impl<Q> Drop for CancelGuard<Q> {
 }
 
 /// Assigns requests to groups.
-pub(super) struct Groups<Q> {
+pub(super) struct Groups {
     /// The groups that single queries can still join.
-    open: Mutex<Vec<Weak<SharedGroup<Q>>>>,
+    open: Mutex<Vec<Weak<SharedGroup>>>,
     /// Has a further strong reference for each pending request.
     requests: Arc<()>,
 }
 
-impl<Q: Send + 'static> Groups<Q> {
+impl Groups {
     pub(super) fn new() -> Self {
         Self {
             open: Mutex::default(),
@@ -149,9 +150,9 @@ impl<Q: Send + 'static> Groups<Q> {
     /// the calling task, unless the group is shared.
     pub(super) async fn join<F: Future<Output = ()> + Send + 'static>(
         self: &Arc<Self>,
-        queries: Queries<Q>,
-        run: impl FnOnce(Arc<Group<Q>>) -> F,
-    ) -> CancelGuard<Q> {
+        queries: Queries,
+        run: impl FnOnce(Arc<Group>) -> F,
+    ) -> CancelGuard {
         // Merged queries get their own group, so that a single query never waits behind all of them.
         let is_alone = Arc::strong_count(&self.requests) == 1;
         if queries.calls.len() == 1 && !is_alone {
@@ -166,9 +167,9 @@ impl<Q: Send + 'static> Groups<Q> {
 
     fn join_shared<F: Future<Output = ()> + Send + 'static>(
         self: &Arc<Self>,
-        queries: Queries<Q>,
-        run: impl FnOnce(Arc<Group<Q>>) -> F,
-    ) -> CancelGuard<Q> {
+        queries: Queries,
+        run: impl FnOnce(Arc<Group>) -> F,
+    ) -> CancelGuard {
         // A group cannot close while this lock is held. So it first receives the query and, if it is new, is listed.
         let mut open = lock(&self.open);
         let suitable = open
@@ -191,7 +192,7 @@ impl<Q: Send + 'static> Groups<Q> {
         guard
     }
 
-    fn add(&self, group: &Arc<Group<Q>>, queries: Queries<Q>) -> CancelGuard<Q> {
+    fn add(&self, group: &Arc<Group>, queries: Queries) -> CancelGuard {
         let client = Arc::new(());
         let mut request_task = queries.request_task;
         let waiting = queries.calls.into_iter().map(|call| WaitingCall {
@@ -212,9 +213,9 @@ impl<Q: Send + 'static> Groups<Q> {
 
     fn spawn(
         self: &Arc<Self>,
-        group: Arc<Group<Q>>,
+        group: Arc<Group>,
         run: impl Future<Output = ()> + Send + 'static,
-    ) -> SharedGroup<Q> {
+    ) -> SharedGroup {
         let groups = Arc::clone(self);
         let own = ClearOnDrop(Arc::clone(&group));
         let mut task = JoinSet::new();
@@ -233,7 +234,7 @@ impl<Q: Send + 'static> Groups<Q> {
     }
 
     /// Prevents further queries from joining `group`.
-    fn close(&self, group: &Arc<Group<Q>>) {
+    fn close(&self, group: &Arc<Group>) {
         lock(&self.open).retain(|other| {
             other
                 .upgrade()
@@ -243,7 +244,7 @@ impl<Q: Send + 'static> Groups<Q> {
 }
 
 /// Lets the requests that have already reached the server join `group`.
-async fn wait_while_growing<Q>(group: &Group<Q>) {
+async fn wait_while_growing(group: &Group) {
     let mut before = 0;
     loop {
         let count = group.calls().len();
@@ -267,9 +268,9 @@ mod tests {
 
     use super::*;
 
-    fn join(groups: &Arc<Groups<u8>>, queries: &[u8]) -> CancelGuard<u8> {
+    fn join(groups: &Arc<Groups>, queries: &[u8]) -> CancelGuard {
         let calls = queries.iter().map(|&query| Call {
-            query,
+            query: Json::new(&query).unwrap(),
             reply: Box::new(drop),
         });
         let queries = Queries {
@@ -281,7 +282,7 @@ mod tests {
         groups.join(queries, |_| async {}).now_or_never().unwrap()
     }
 
-    fn group_size(guard: &CancelGuard<u8>) -> usize {
+    fn group_size(guard: &CancelGuard) -> usize {
         guard.group.calls().len()
     }
 
@@ -324,6 +325,6 @@ mod tests {
         assert_eq!(group_size(&wanted), 1);
 
         group.calls().push_front(call);
-        assert_eq!(group.next_call().unwrap().call.query, 3);
+        assert_eq!(group.next_call().unwrap().call.query.as_str(), "3");
     }
 }

@@ -55,7 +55,7 @@ pub(super) async fn answer(
     let mut body = Body::receive(request, &shared, true).await?;
     let runner = runner(&node)?;
 
-    // The body is kept to repeat a query, and the parsed queries are about as large.
+    // The body is kept to repeat a query, and each query has a copy of its text.
     let count = split_lines(body.text()?)?.len();
     body.count_also(&shared, body.bytes.len() + count * BYTES_PER_QUERY)?;
     let body = Arc::new(body);
@@ -129,7 +129,7 @@ impl MergedRequest {
     /// Returns when all queries have their outcomes. Dropping the future cancels them.
     async fn run(
         self,
-        calls: Vec<Call<Json>>,
+        calls: Vec<Call>,
         consistency: Consistency,
         mut postponed: mpsc::UnboundedReceiver<Postponed>,
     ) -> AnyCancelGuard {

@@ -81,7 +81,7 @@ async fn query(
     let mut body = Body::from_request(request, &shared)
         .await
         .map_err(name_content_types)?;
-    // The parsed query is about as large as the body.
+    // The query is a copy of the body.
     body.count_also(&shared, body.bytes.len())?;
 
     tokio::select! {

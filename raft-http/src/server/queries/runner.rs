@@ -52,29 +52,33 @@ pub(in crate::server) trait RunQueries: Send + Sync {
     fn submit(
         self: Arc<Self>,
         node: &Node,
-        calls: Vec<Call<Json>>,
+        calls: Vec<Call>,
         consistency: Consistency,
         backlog: Option<Arc<Backlog>>,
     ) -> BoxFuture<'_, AnyCancelGuard>;
 }
 
-enum Start<Q> {
+enum Start {
     Running(FinishFn),
     /// The database cannot pin a state now.
-    Retry(Q),
+    Retry(Json),
 }
 
 /// Receives the state machine, the query, the log time in milliseconds, and the query's client.
-type StartFn<S, Q> = dyn Fn(&S, Q, u64, &Weak<()>) -> Result<Start<Q>, Problem> + Send + Sync;
+type StartFn<S> = dyn Fn(&S, Json, u64, &Weak<()>) -> Result<Start, Problem> + Send + Sync;
 
-/// Runs queries of the type `Q` on the state machine `S`.
-pub(in crate::server) struct Runner<S, Q> {
-    start: Box<StartFn<S, Q>>,
+/// Runs queries on the state machine `S`.
+///
+/// A query waits as text, because its parsed form can be a hundred times as large.
+pub(in crate::server) struct Runner<S> {
+    /// Checks that a text is a query, and with `true` also that it has no unknown field.
+    validate: fn(&Json, bool) -> Result<(), Problem>,
+    start: Box<StartFn<S>>,
     /// Only queries that may block need other threads.
     queue: Option<Arc<JobQueue>>,
     permits: Arc<Semaphore>,
     unconfirmed: Arc<Semaphore>,
-    groups: Arc<Groups<Q>>,
+    groups: Arc<Groups>,
 }
 
 /// The result of one read.
@@ -85,14 +89,15 @@ struct Started {
     must_pause: bool,
 }
 
-impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
+impl<S: 'static> Runner<S> {
     /// Creates the runner of [`Api::queries`](crate::Api::queries).
-    pub(in crate::server) fn new<A: Serialize + Send + 'static>(
+    pub(in crate::server) fn new<Q: DeserializeOwned, A: Serialize + Send + 'static>(
         answer: impl Fn(&S, Q) -> A + Send + Sync + 'static,
     ) -> Self {
         Self {
+            validate: validate_query::<Q>,
             start: Box::new(move |machine, query, _, _| {
-                let value = answer(machine, query);
+                let value = answer(machine, parse_query(&query, false)?);
                 Ok(Start::Running(Box::new(move || answer_to_json(&value))))
             }),
             queue: None,
@@ -103,12 +108,12 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
     }
 
     /// Creates the runner of [`Api::blocking_queries`](crate::Api::blocking_queries).
-    pub(in crate::server) fn blocking<P: Send + 'static, A: Serialize>(
+    pub(in crate::server) fn blocking<P: Send + 'static, Q: DeserializeOwned, A: Serialize>(
         pin: impl Fn(&S) -> Result<P, Fatal> + Send + Sync + 'static,
         answer: impl Fn(P, Q, u64) -> Result<A, Fatal> + Send + Sync + 'static,
     ) -> Self {
         let answer = Arc::new(answer);
-        let start = move |machine: &S, query, now_ms, client: &Weak<()>| {
+        let start = move |machine: &S, query: Json, now_ms, client: &Weak<()>| {
             let pinned = match QueryContext::enter(Weak::clone(client), || pin(machine)) {
                 Some(pinned) => pinned.map_err(query_failed)?,
                 None => return Ok(Start::Retry(query)),
@@ -116,12 +121,14 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
 
             let answer = Arc::clone(&answer);
             Ok(Start::Running(Box::new(move || {
+                let query = parse_query(&query, false)?;
                 let value = answer(pinned, query, now_ms).map_err(query_failed)?;
                 answer_to_json(&value)
             })))
         };
 
         Self {
+            validate: validate_query::<Q>,
             start: Box::new(start),
             queue: Some(Arc::default()),
             permits: Arc::new(Semaphore::new(MAX_RUNNING_QUERIES)),
@@ -130,21 +137,18 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
         }
     }
 
-    /// Parses the queries of a request, and counts the request as unconfirmed. Each query that is not returned has received
+    /// Validates the queries of a request, and counts the request as unconfirmed. Each query that is not returned has received
     /// an error.
     fn accept(
         &self,
-        calls: Vec<Call<Json>>,
+        calls: Vec<Call>,
         consistency: Consistency,
         is_strict: bool,
-    ) -> Option<Queries<Q>>
-    where
-        Q: DeserializeOwned,
-    {
+    ) -> Option<Queries> {
         let mut valid = Vec::with_capacity(calls.len());
         for Call { query, reply } in calls {
-            match catch_panic(|| parse_query(&query, is_strict)) {
-                Ok(query) => valid.push(Call { query, reply }),
+            match catch_panic(|| (self.validate)(&query, is_strict)) {
+                Ok(()) => valid.push(Call { query, reply }),
                 Err(problem) => reply(Err(problem)),
             }
         }
@@ -167,7 +171,7 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
     }
 
     /// Returns when all queries of `group` have started or failed.
-    async fn run(self: Arc<Self>, node: Node, group: Arc<Group<Q>>, backlog: Option<Arc<Backlog>>) {
+    async fn run(self: Arc<Self>, node: Node, group: Arc<Group>, backlog: Option<Arc<Backlog>>) {
         // The queries of other requests must not wait for this request's client.
         let backlog = if group.is_shared { None } else { backlog };
         if let Err(problem) = self.start_all(&node.raft, &group, backlog.as_deref()).await {
@@ -180,7 +184,7 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
     async fn start_all(
         self: &Arc<Self>,
         raft: &Raft,
-        group: &Arc<Group<Q>>,
+        group: &Arc<Group>,
         backlog: Option<&Backlog>,
     ) -> Result<(), Problem> {
         let mut permits = self
@@ -246,7 +250,7 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
     async fn read(
         self: &Arc<Self>,
         raft: &Raft,
-        group: &Arc<Group<Q>>,
+        group: &Arc<Group>,
         consistency: Consistency,
         permits: Vec<OwnedSemaphorePermit>,
     ) -> Result<Vec<OwnedSemaphorePermit>, Problem> {
@@ -303,7 +307,7 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
         &self,
         machine: &S,
         now_ms: u64,
-        group: &Group<Q>,
+        group: &Group,
         mut permits: Vec<OwnedSemaphorePermit>,
     ) -> Started {
         let began = Instant::now();
@@ -354,11 +358,11 @@ impl<S: 'static, Q: Send + 'static> Runner<S, Q> {
     }
 }
 
-impl<S: 'static, Q: DeserializeOwned + Send + 'static> RunQueries for Runner<S, Q> {
+impl<S: 'static> RunQueries for Runner<S> {
     fn submit(
         self: Arc<Self>,
         node: &Node,
-        calls: Vec<Call<Json>>,
+        calls: Vec<Call>,
         consistency: Consistency,
         backlog: Option<Arc<Backlog>>,
     ) -> BoxFuture<'_, AnyCancelGuard> {
@@ -401,10 +405,14 @@ async fn let_queued_tasks_run() {
     .await;
 }
 
-fn fail_all<Q>(calls: impl IntoIterator<Item = Call<Q>>, problem: &Problem) {
+fn fail_all(calls: impl IntoIterator<Item = Call>, problem: &Problem) {
     for call in calls {
         (call.reply)(Err(problem.clone()));
     }
+}
+
+fn validate_query<Q: DeserializeOwned>(query: &Json, is_strict: bool) -> Result<(), Problem> {
+    parse_query::<Q>(query, is_strict).map(drop)
 }
 
 fn parse_query<Q: DeserializeOwned>(query: &Json, is_strict: bool) -> Result<Q, Problem> {
@@ -431,10 +439,10 @@ mod tests {
 
     use super::*;
 
-    fn single_query() -> Queries<()> {
+    fn single_query() -> Queries {
         Queries {
             calls: vec![Call {
-                query: (),
+                query: Json::default(),
                 reply: Box::new(drop),
             }],
             consistency: Consistency::Stale,
@@ -444,7 +452,7 @@ mod tests {
     }
 
     /// Returns how many of two single queries start in the first read of their group.
-    async fn started_in_one_read(runner: &Runner<(), ()>) -> usize {
+    async fn started_in_one_read(runner: &Runner<()>) -> usize {
         let (sender, mut groups) = mpsc::unbounded_channel();
         let report = |group| {
             sender.send(group).unwrap();
