@@ -119,6 +119,22 @@ fn an_empty_variable_for_credentials_is_refused_unless_there_are_others() {
     }
 }
 
+#[test]
+fn an_empty_variable_does_not_turn_off_https_for_other_hosts() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut command = kv(&folder, "192.0.2.77:8001", "lead");
+    command.arg("--http-insecure");
+    command.envs([("RAFT_HTTP_CERT", ""), ("RAFT_HTTP_KEY", "")]);
+
+    let ended = processes::run("kv", command, TIMEOUT).unwrap();
+    assert_eq!(ended.status.code(), Some(2), "{}", ended.stderr);
+    assert!(
+        ended.stderr.contains("RAFT_HTTP_CERT is set but empty"),
+        "{}",
+        ended.stderr
+    );
+}
+
 #[cfg(unix)]
 #[test]
 fn a_service_raises_its_limit_of_open_files_and_leaves_enough_to_the_node() {

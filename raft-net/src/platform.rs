@@ -15,11 +15,11 @@ use tokio::net::TcpStream;
 
 pub(crate) use system::*;
 
-/// Whether the modes of a file and of its folders let every user read it. The access lists of Windows are not checked.
+/// Whether the modes of a file and of its folders let every user read or change it. The access lists of Windows are not checked.
 ///
 /// A file on a separate, read-only mount does not count. That is how a container gets its secrets, and it cannot change
 /// their mode. The root file system does count, because systemd can make it read-only for one service.
-pub(crate) fn is_readable_by_all(_file: &std::path::Path) -> bool {
+pub(crate) fn is_open_to_all(_file: &std::path::Path) -> bool {
     #[cfg(unix)]
     {
         use std::os::unix::fs::MetadataExt as _;
@@ -39,7 +39,7 @@ pub(crate) fn is_readable_by_all(_file: &std::path::Path) -> bool {
         let can_enter =
             |folder: &std::path::Path| folder.metadata().is_ok_and(|it| it.mode() & 0o001 != 0);
 
-        file.mode() & 0o004 != 0
+        file.mode() & 0o006 != 0
             && !(is_separate && is_read_only)
             && path.ancestors().skip(1).all(can_enter)
     }

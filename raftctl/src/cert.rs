@@ -61,7 +61,8 @@ pub(crate) fn ca(args: &CertCaArgs, out: &mut Out) -> anyhow::Result<Exit> {
 
     let until = format_rfc3339_seconds(not_after);
     out.line(format!(
-        "created the certificate of the CA, {}, valid until {until}: copy it to every node, and start the nodes with --tls-ca",
+        "created the certificate of the CA, {}, valid until {until}: copy it to every node, and start the nodes with --tls-ca, \
+         or with --http-client-ca if this CA is only for HTTP clients",
         cert.display()
     ))?;
     out.line(format!(

@@ -46,7 +46,7 @@ pub(crate) fn create(path: &Path, out: &mut Out) -> anyhow::Result<Exit> {
     if !out.is_json() {
         eprintln!("raftctl: created a secret with the fingerprint {fingerprint}");
         eprintln!(
-            "raftctl: copy the file to each machine, and start every node with --cluster-secret-file {path}"
+            "raftctl: for a new cluster, copy the file to each machine, and start every node with --cluster-secret-file {path}"
         );
     }
     Ok(Exit::Good)

@@ -74,7 +74,7 @@ impl<P: Ports> Group<P> {
             }
             PeerEvent::Refused { peer, reason } => {
                 self.update_exit_evidence(peer, PeerExitDetector::on_connected);
-                self.mark_disconnected(peer, format!("it refuses this node: {reason}"));
+                self.mark_disconnected(peer, format!("the connection is refused: {reason}"));
                 self.fail_if_refusal_is_proof(peer, &reason);
                 self.disk_loss_check.stop_waiting_for(peer);
                 self.handle_refusal(peer, reason);

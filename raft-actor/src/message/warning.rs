@@ -343,10 +343,10 @@ warnings! {
         /// Why the conversion cannot begin or has failed.
         cause: ErrorText,
     },
-    /// Every user of the machine can read the file of the cluster secret, of a private key or of the tokens. The node still
+    /// Every user of the machine can read or change the file of the cluster secret, of a private key or of the tokens. The node still
     /// loads that file, so that a revocation works, but it would not start again.
     #[error(
-        "every user of this machine can read {path}, so this node would not start again: make sure that the node's user \
+        "every user of this machine can access {path}, so this node would not start again: make sure that the node's user \
          owns that file, and run `chmod o-rw` on it. If other users may have read it, also replace its content"
     )]
     ExposedFile: Today {
@@ -355,16 +355,16 @@ warnings! {
     },
     /// The cluster has 10,000 sessions, and opens no further one. The warning ends ten seconds after there is room again.
     #[error(
-        "the cluster refuses new sessions, because it has {}, which is the limit: let the clients close their sessions, \
-         or lower `session_timeout`",
+        "the cluster refuses new sessions, because it has {}, which is the limit: close the unused ones, or wait \
+         until they expire. Then let each client reuse its session, and close it at the end",
         crate::ledger::MAX_SESSIONS
     )]
     TooManySessions: Now,
     /// All connections of this node's HTTP server are busy, for example with streams of the log. New clients get the
-    /// status 503 for commands, queries and the log. The warning ends when no new connection has exceeded the limit for 30 seconds.
+    /// error `busy` for commands, queries and the log. The warning ends 30 seconds after the last connection beyond the limit.
     #[error(
         "the HTTP server refuses new clients and streams, because all its {limit} connections are busy: spread the clients \
-         over more nodes, or raise the limit of open files or `max_connections`"
+         over more nodes. A low limit of open files also lowers that number"
     )]
     TooManyConnections: Now {
         /// The limit of connections. A low limit of open files makes it lower than the configured one.

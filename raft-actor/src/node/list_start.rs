@@ -35,8 +35,8 @@ const ANSWER_STARTING: &str = "it starts from a list of addresses, and is in no 
 /// Why a node creates no cluster during [`CLUSTER_DETECTION_WAIT`].
 const OBSTACLE_LISTENING: &str = "it has just started, and checks whether a cluster expects it";
 /// Why a node creates no cluster for that time after it has refused a connection because of a cluster secret or a user.
-const OBSTACLE_ACCESS: &str = "it creates no new cluster while it refuses connections because of a cluster secret or their \
-                               user, since a cluster may expect it at its address";
+const OBSTACLE_ACCESS: &str = "it creates no new cluster while it refuses nodes with another secret or user, because they may \
+                               be a cluster that expects it";
 
 pub(super) async fn prepare_from_list(
     config: Config,

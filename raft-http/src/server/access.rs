@@ -78,7 +78,7 @@ pub struct Access {
 /// What the listener knows about the connection of a request.
 #[derive(Clone)]
 pub(super) struct Peer {
-    pub(super) is_loopback: bool,
+    pub(super) address: SocketAddr,
     /// Why the client's user is not trusted. It is checked only if the server is [local](Access::is_local_only).
     pub(super) untrusted_user: Option<Untrusted>,
     /// The subject of the client's certificate.
@@ -303,7 +303,7 @@ impl Access {
         let is_loopback = request
             .extensions()
             .get::<Peer>()
-            .is_some_and(|peer| peer.is_loopback);
+            .is_some_and(|peer| peer.address.ip().to_canonical().is_loopback());
         if !(is_loopback || self.is_insecure) {
             let detail = "this server accepts other hosts only if it has TLS and credentials, or trusts the network";
             return Err(Problem::new(Code::Forbidden, detail));

@@ -13,7 +13,7 @@ use super::{Access, HttpConfig, Right, ServeError, tokens};
 /// Needs the feature `cli`.
 ///
 /// Each flag also has a variable, such as `RAFT_HTTP_TOKENS` for `--http-tokens`. The flag takes precedence. An empty
-/// variable counts as not set, but one for the tokens or the client CA prevents the start of a server that has neither.
+/// variable counts as not set, but [prevents the start](ServeError::EmptyVariable) if the server is then less protected.
 #[derive(Clone, Debug, clap::Args)]
 #[command(about = None, long_about = None, next_help_heading = "HTTP")]
 pub struct HttpArgs {
@@ -142,9 +142,11 @@ impl HttpArgs {
         access.check()?;
 
         let mut config = HttpConfig::new(address).access(access);
-        config.empty_credential_variable = ["RAFT_HTTP_TOKENS", "RAFT_HTTP_CLIENT_CA"]
-            .into_iter()
-            .find(|name| variable(name).is_none());
+        let find_empty =
+            |names: [&'static str; 2]| names.into_iter().find(|name| variable(name).is_none());
+        config.empty_credential_variable = find_empty(["RAFT_HTTP_TOKENS", "RAFT_HTTP_CLIENT_CA"]);
+        config.empty_tls_variable = find_empty(["RAFT_HTTP_CERT", "RAFT_HTTP_KEY"]);
+
         if let Some(time) = self.http_keep_alive {
             config = config.keep_alive(time);
         }

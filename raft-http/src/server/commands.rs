@@ -132,13 +132,13 @@ async fn propose(
         Some(_) => return Err(invalid("Raft-Done-Below needs a number, and Raft-Proposal")),
     };
 
+    let cluster = node.cluster().await?;
     let command = if body.is_json {
         node.api.encode(&body.json()?)?
     } else {
         node.api.accept_bytes(&body.bytes)?
     };
 
-    let cluster = node.cluster().await?;
     let (proposal, flag) = prepare(&node, cluster, command, id, done_below)?;
     let _counted = body.replace_with(&shared, proposal.command_bytes())?;
 
@@ -162,12 +162,13 @@ async fn propose_batch(
     _: Query<Nothing>,
     body: Body,
 ) -> Result<impl IntoResponse, Problem> {
+    // This can wait, so it comes before the body is parsed into values that do not count yet.
+    let cluster = node.cluster().await?;
     let Batch {
         done_below,
         after,
         commands,
     } = parse_batch(&body)?;
-    let cluster = node.cluster().await?;
     let position = after
         .map(|after| BatchPosition::new(cluster, after, &commands))
         .transpose()?;

@@ -31,6 +31,8 @@ pub struct HttpConfig {
     pub(super) client_ca: Option<(PathBuf, Vec<Right>)>,
     /// A variable for the credentials that is set, but empty. The program can still supply credentials.
     pub(super) empty_credential_variable: Option<&'static str>,
+    /// The same for the certificate and its key.
+    pub(super) empty_tls_variable: Option<&'static str>,
     pub(super) max_connections: usize,
     pub(super) idle_timeout: Duration,
     pub(super) keep_alive: Duration,
@@ -48,6 +50,7 @@ impl HttpConfig {
             tls: None,
             client_ca: None,
             empty_credential_variable: None,
+            empty_tls_variable: None,
             max_connections: 4096,
             idle_timeout: Duration::from_secs(10),
             keep_alive: Duration::from_secs(120),
@@ -168,9 +171,10 @@ pub enum ServeError {
          (`Access::token`, `Access::token_file`). If your application checks every request itself, use `Access::insecure`"
     )]
     UnprotectedRouter,
-    /// A variable for the credentials is set but empty, and the server has no other credentials. The value is its name.
+    /// A variable is set but empty, so that the server would require no credentials, or serve other hosts without TLS. The
+    /// value is its name.
     #[error(
-        "{0} is set but empty, so the HTTP server would require no credentials: give it its value, or unset it"
+        "{0} is set but empty, so the HTTP server would lack that protection: give it its value, or unset it"
     )]
     EmptyVariable(&'static str),
     /// A file with a certificate, a key or tokens cannot be used.

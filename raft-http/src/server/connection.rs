@@ -108,12 +108,11 @@ impl Connections {
         activity: Activity,
     ) {
         if let Some(check) = self.owner_check {
-            peer.untrusted_user = check.check(&stream).err();
+            peer.untrusted_user = check.check(&stream, peer.address).err();
         }
 
         let _ = stream.set_nodelay(true);
         platform::limit_unsent_bytes(&stream);
-        let address = stream.peer_addr().ok();
         let stream = Socket {
             stream,
             activity: activity.clone(),
@@ -139,9 +138,8 @@ impl Connections {
                     Ok(mut limiter) => limiter.allow(Instant::now().into_std()),
                     Err(_) => None,
                 };
-                if let Some(suppressed) = allowed
-                    && let Some(address) = address
-                {
+                if let Some(suppressed) = allowed {
+                    let address = peer.address;
                     tracing::warn!(
                         suppressed,
                         "the TLS handshake with the HTTP client {address} failed: {error}"

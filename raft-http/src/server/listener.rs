@@ -60,9 +60,15 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
     if let Some(public) = addresses
         .iter()
         .find(|address| !address.ip().to_canonical().is_loopback())
-        && !(is_protected || access.is_insecure)
     {
-        return Err(ServeError::Unprotected(*public));
+        if tls.is_none()
+            && let Some(variable) = config.empty_tls_variable
+        {
+            return Err(ServeError::EmptyVariable(variable));
+        }
+        if !(is_protected || access.is_insecure) {
+            return Err(ServeError::Unprotected(*public));
+        }
     }
 
     addresses.sort();
@@ -247,7 +253,7 @@ async fn accept(
 
         let is_over_limit = !tasks.make_room();
         let peer = Peer {
-            is_loopback: address.ip().to_canonical().is_loopback(),
+            address,
             untrusted_user: None,
             certificate: None,
             is_over_limit,

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Instant;
 
 use actix::Addr;
 use axum::Router;
@@ -12,8 +13,9 @@ use raft_actor::errors::NodeEnded;
 use raft_actor::metrics::HttpMetrics;
 use raft_actor::monitoring::HealthWarning;
 use raft_actor::sessions::{ProposalId, SessionId};
-use raft_actor::{LogIndex, NodeId, Raft, RaftActor, StateMachine, TypedRaft};
+use raft_actor::{LogIndex, LogRateLimiter, NodeId, Raft, RaftActor, StateMachine, TypedRaft};
 use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
 
 use super::budget::MAX_BUFFERED_BYTES;
 use super::{Access, Api, ServeError, health, routes, tls};
@@ -74,6 +76,7 @@ pub(super) struct Shared {
     client_ca: Option<PathBuf>,
     /// The warnings about the connections and the files for HTTPS, which the node reports among its own.
     listener_warnings: Arc<Mutex<Vec<HealthWarning>>>,
+    refused_users_log: Mutex<LogRateLimiter>,
     node: OnceLock<Node>,
 }
 
@@ -91,6 +94,7 @@ impl Shared {
             is_preparing: AtomicBool::new(false),
             client_ca,
             listener_warnings: Arc::default(),
+            refused_users_log: Mutex::default(),
             node: OnceLock::new(),
         })
     }
@@ -101,6 +105,14 @@ impl Shared {
 
     pub(super) fn set_listener_warnings(&self, warnings: Vec<HealthWarning>) {
         *raft_net::lock(&self.listener_warnings) = warnings;
+    }
+
+    /// Logs why a client's user was refused, because that client may never read its response.
+    pub(super) fn log_refused_user(&self, problem: &Problem) {
+        let allowed = raft_net::lock(&self.refused_users_log).allow(Instant::now());
+        if let Some(suppressed) = allowed {
+            tracing::warn!(suppressed, "refused an HTTP request: {}", problem.detail);
+        }
     }
 
     /// Returns the CA file of the attached node.
@@ -216,19 +228,21 @@ impl Node {
         Ok(router)
     }
 
-    /// Returns the node's cluster. In a new cluster, this waits for the first leader.
+    /// Returns the node's cluster. In a new cluster, this waits for the first leader, for up to `propose_timeout`.
     pub(super) async fn cluster(&self) -> Result<&Cluster, Problem> {
         if let Some(cluster) = self.cluster.get() {
             return Ok(cluster);
         }
 
+        let not_formed = || Problem::new(Code::Starting, "the cluster has not formed yet");
         let mut id = self.raft.status().await?.cluster;
         if id.is_none() {
-            self.raft.read_index().await?;
+            // The node's own timeout does not run while the cluster is forming.
+            let formed = timeout(self.raft.propose_timeout(), self.raft.read_index());
+            formed.await.map_err(|_| not_formed())??;
             id = self.raft.status().await?.cluster;
         }
-        let id =
-            id.ok_or_else(|| Problem::new(Code::Starting, "the cluster has not formed yet"))?;
+        let id = id.ok_or_else(not_formed)?;
 
         let digits = id.to_string().chars().take(CLUSTER_DIGITS).collect();
         Ok(self.cluster.get_or_init(|| Cluster {

@@ -183,7 +183,9 @@ async fn guard(
     let mut client = None;
     let authorized = match peer {
         // Monitoring runs as a user of its own, and the metrics contain no data.
-        Some(peer) if group != Group::Metrics => peer.check_user(),
+        Some(peer) if group != Group::Metrics => peer
+            .check_user()
+            .inspect_err(|problem| shared.log_refused_user(problem)),
         _ => Ok(()),
     };
     let authorized =

@@ -1,8 +1,10 @@
 //! The limits on requests and connections.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use raft_actor::{EntryContext, SimpleStateMachine};
+use raft_actor::testing::TestCluster;
+use raft_actor::{EntryContext, NodeId, Raft, SimpleStateMachine};
 use raft_http::axum::{self, Router, routing::post};
 use raft_http::{Api, Right};
 use serde_json::json;
@@ -149,6 +151,69 @@ async fn small_requests_that_wait_count_with_all_their_commands_and_queries() {
             "{refused}"
         );
     }
+}
+
+#[tokio::test]
+async fn requests_do_not_wait_for_ever_while_the_cluster_forms() {
+    let nodes = TestCluster::new(2).unwrap();
+    let config = nodes
+        .config(NodeId(1))
+        .propose_timeout(Duration::from_millis(200));
+    let raft = Raft::start(config).await.unwrap();
+    let server = raft_http::serve("127.0.0.1:0", &raft, Api::new())
+        .await
+        .unwrap();
+    let http = Http::new(server.addresses()[0]);
+
+    // The last body shows that a batch is not parsed before this wait.
+    for (path, body) in [
+        ("/v1/commands", json!(1)),
+        ("/v1/batches", json!({"commands": [{"command": 1}]})),
+        ("/v1/batches", json!(1)),
+    ] {
+        http.post(path, body).await.problem(503, "starting", "none");
+    }
+    raft.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_query_that_waits_is_not_kept_in_its_parsed_form() {
+    static DROPPED: AtomicBool = AtomicBool::new(false);
+
+    #[derive(serde::Deserialize)]
+    struct Query;
+
+    impl Drop for Query {
+        fn drop(&mut self) {
+            DROPPED.store(true, Ordering::SeqCst);
+        }
+    }
+
+    let nodes = patient_cluster(1)
+        .start_with(Padding::default)
+        .await
+        .unwrap();
+    let api = || Api::of::<Padding>().queries(|_: &Padding, _: Query| 7);
+    let cluster = Served::serve(nodes, 1, api, |config| config).await;
+    let http = cluster.http(1);
+
+    // The query cannot start while this read blocks the state machine.
+    let (unblock, blocked) = std::sync::mpsc::channel::<()>();
+    let (began, has_begun) = tokio::sync::oneshot::channel();
+    let raft = cluster.raft(1);
+    let read = move |_: &Padding| {
+        began.send(()).unwrap();
+        blocked.recv()
+    };
+    tokio::spawn(async move { raft.read(read).await });
+    has_begun.await.unwrap();
+
+    let query = tokio::spawn(async move { http.post("/v1/queries", json!(null)).await });
+    eventually(async || DROPPED.load(Ordering::SeqCst).then_some(())).await;
+    assert!(!query.is_finished());
+
+    drop(unblock);
+    assert_eq!(query.await.unwrap().ok()["value"], 7);
 }
 
 /// Responds to each command with the number of bytes that it names.

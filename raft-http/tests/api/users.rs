@@ -11,6 +11,7 @@ mod needs_setuid {
     use tokio::net::TcpStream;
 
     use crate::access::OPEN_PATHS;
+    use crate::operation::log;
     use crate::support::{Answer, Http, Served, eventually, patient_cluster};
 
     fn connect_as_another_user(http: &Http) -> std::net::TcpStream {
@@ -84,6 +85,7 @@ mod needs_setuid {
         const REQUESTS: usize = 200;
         const REQUEST: &str = "POST /v1/commands HTTP/1.1\r\ncontent-type: application/json\r\ncontent-length: 1\r\n\r\n7";
 
+        log();
         for address in addresses() {
             let cluster = Served::plain_with(1, |_| HttpConfig::new(address)).await;
             for _ in 0..REQUESTS {
@@ -93,6 +95,7 @@ mod needs_setuid {
 
             let refused = format!("status=\"403\"}} {REQUESTS}\n");
             eventually(async || cluster.raft(1).metrics().contains(&refused).then_some(())).await;
+            assert!(log().contains("refused an HTTP request"));
             assert_eq!(
                 cluster.http(1).get("/v1/log").await.ok()["entries"],
                 json!([])

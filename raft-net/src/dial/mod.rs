@@ -143,9 +143,7 @@ pub(crate) async fn connect_peer(
 
         // Any user can listen at the port of a node that is down. A socket has an owner only once it is accepted, which
         // the welcome shows.
-        if let Some(check) = local.owner_check()
-            && remote.is_some_and(|remote| remote.ip().to_canonical().is_loopback())
-        {
+        if let Some(check) = local.owner_check() {
             check.check_node(&stream)?;
         }
         send_confirm(&mut stream, theirs.extra.nonce, limits).await?;

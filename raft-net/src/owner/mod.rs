@@ -1,4 +1,4 @@
-//! Checks which user is at the other end of a connection on loopback.
+//! Checks which user is at the other end of a connection.
 //!
 //! Every user of a machine can reach loopback. So a port without credentials serves only the user of this process and
 //! root, who can read the data folder anyway.
@@ -11,6 +11,7 @@
 mod sock_diag;
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::OnceLock;
 
 use tokio::net::TcpStream;
@@ -51,12 +52,12 @@ impl OwnerCheck {
         table.as_ref().map(Self)
     }
 
-    /// Checks that the user of this process, or root, owns the other end of `stream`.
+    /// Checks that the user of this process, or root, owns the other end of `stream`, whose address is `remote`.
     ///
     /// # Errors
     /// Why that end is not trusted.
-    pub fn check(self, stream: &TcpStream) -> Result<(), Untrusted> {
-        self.0.check(stream)
+    pub fn check(self, stream: &TcpStream, remote: SocketAddr) -> Result<(), Untrusted> {
+        self.0.check(stream, remote)
     }
 
     /// Checks the node at the other end of `stream`, which has sent a frame.
@@ -65,7 +66,7 @@ impl OwnerCheck {
             return Ok(());
         };
 
-        match self.check(socket) {
+        match self.check(socket, socket.peer_addr()?) {
             Ok(()) => Ok(()),
             // A node that stops closes its sockets, which is no reason for a warning.
             Err(Untrusted::Closed) => Err(HandshakeError::Ended(DisconnectReason::Closed)),
@@ -94,7 +95,7 @@ impl SocketTable {
         Err(io::Error::other("only Linux does"))
     }
 
-    fn check(&self, _: &TcpStream) -> Result<(), Untrusted> {
+    fn check(&self, _: &TcpStream, _: SocketAddr) -> Result<(), Untrusted> {
         match *self {}
     }
 }

@@ -73,8 +73,12 @@ impl SocketTable {
         Ok(Self(Mutex::new(channel)))
     }
 
-    pub(super) fn check(&self, stream: &TcpStream) -> Result<(), Untrusted> {
-        match self.owner_of_peer(stream) {
+    pub(super) fn check(&self, stream: &TcpStream, remote: SocketAddr) -> Result<(), Untrusted> {
+        let owner = stream
+            .local_addr()
+            .and_then(|local| lock(&self.0).owner(remote, local));
+
+        match owner {
             Ok(Some(user)) if user == ROOT || user == geteuid().as_raw() => Ok(()),
             Ok(Some(user)) => Err(Untrusted::OtherUser(user)),
             Ok(None) => Err(Untrusted::Closed),
@@ -82,12 +86,6 @@ impl SocketTable {
             Err(_) if stream.peer_addr().is_err() => Err(Untrusted::Closed),
             Err(_) => Err(Untrusted::Unknown),
         }
-    }
-
-    fn owner_of_peer(&self, stream: &TcpStream) -> io::Result<Option<u32>> {
-        let source = stream.peer_addr()?;
-        let destination = stream.local_addr()?;
-        lock(&self.0).owner(source, destination)
     }
 }
 

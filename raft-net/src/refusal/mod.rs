@@ -296,12 +296,12 @@ pub enum Refusal {
     SecretNotProved,
     /// A node has neither a secret nor a certificate, and the other node runs neither as the same user nor as root.
     #[error(
-        "a node without credentials accepts only its own user and root, but its peer {what}: run all nodes as one user, or \
-         give them a cluster secret. If every user of this machine is trusted, turn on the setting `insecure`"
+        "a node without credentials accepts only its own user and root, but the refused node {what}: run all nodes as one \
+         user, or give them a cluster secret. If every user of this machine is trusted, turn on the setting `insecure`"
     )]
     #[non_exhaustive]
     OtherUser {
-        /// What the refusing node knows about the user of its peer.
+        /// What the refusing node knows about the user of the refused one.
         what: String,
     },
 }

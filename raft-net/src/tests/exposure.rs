@@ -45,6 +45,7 @@ fn a_secret_is_refused_only_if_every_user_can_reach_and_read_it() {
 
     for (outer_mode, inner_mode, file_mode, is_refused) in [
         (0o711, 0o711, 0o604, true),
+        (0o755, 0o755, 0o602, true),
         (0o755, 0o755, 0o640, false),
         (0o755, 0o750, 0o644, false),
         (0o700, 0o755, 0o644, false),

@@ -14,6 +14,10 @@ fn owner_check() -> OwnerCheck {
     OwnerCheck::if_supported().expect("Linux names the owners of sockets")
 }
 
+fn check(stream: &TcpStream) -> Result<(), Untrusted> {
+    owner_check().check(stream, stream.peer_addr().unwrap())
+}
+
 /// Returns the client's and the server's end of a connection for each combination of IPv4 and IPv6 that this machine has.
 async fn connections() -> Vec<(TcpStream, TcpStream)> {
     let mut ends = vec![("127.0.0.1:0", "127.0.0.1"), ("127.0.0.2:0", "127.0.0.2")];
@@ -36,12 +40,12 @@ async fn connections() -> Vec<(TcpStream, TcpStream)> {
 #[tokio::test]
 async fn the_own_user_is_trusted_at_both_ends_also_after_a_half_close() {
     for (mut client, mut server) in connections().await {
-        assert_eq!(owner_check().check(&server), Ok(()), "{server:?}");
-        assert_eq!(owner_check().check(&client), Ok(()), "{client:?}");
+        assert_eq!(check(&server), Ok(()), "{server:?}");
+        assert_eq!(check(&client), Ok(()), "{client:?}");
 
         client.shutdown().await.unwrap();
         assert_eq!(server.read(&mut [0]).await.unwrap(), 0);
-        assert_eq!(owner_check().check(&server), Ok(()), "{server:?}");
+        assert_eq!(check(&server), Ok(()), "{server:?}");
     }
 }
 
@@ -56,23 +60,34 @@ async fn a_client_that_is_bound_to_the_loopback_interface_is_found() {
         .await
         .unwrap();
     let (server, _) = listener.accept().await.unwrap();
-    assert_eq!(owner_check().check(&server), Ok(()));
+    assert_eq!(check(&server), Ok(()));
 }
 
 #[tokio::test]
 async fn a_socket_that_is_closed_or_reset_has_no_owner() {
     for linger in [None, Some(Duration::ZERO)] {
         for (client, server) in connections().await {
+            let remote = server.peer_addr().unwrap();
             SockRef::from(&client).set_linger(linger).unwrap();
             drop(client);
 
             // A process that another test is starting can share the socket for a moment.
             wait_until("the socket to be closed", async || {
-                owner_check().check(&server) == Err(Untrusted::Closed)
+                owner_check().check(&server, remote) == Err(Untrusted::Closed)
             })
             .await;
         }
     }
+}
+
+#[tokio::test]
+async fn a_socket_of_another_machine_is_unknown() {
+    let (_client, server) = connections().await.remove(0);
+    let elsewhere = "192.0.2.77:7001".parse().unwrap();
+    assert_eq!(
+        owner_check().check(&server, elsewhere),
+        Err(Untrusted::Unknown)
+    );
 }
 
 mod needs_setuid {
@@ -129,7 +144,7 @@ mod needs_setuid {
     async fn another_user_is_recognised_with_ipv4_and_ipv6() {
         for (client, server) in connections().await {
             fchown(&client, Some(OTHER_USER), None).unwrap();
-            let checked = owner_check().check(&server);
+            let checked = check(&server);
             assert_eq!(checked, Err(Untrusted::OtherUser(OTHER_USER)), "{server:?}");
         }
     }

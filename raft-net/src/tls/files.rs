@@ -112,7 +112,7 @@ pub enum TlsFileProblem {
     /// Every user of the host has access to the private key. Make the node's user its owner, and run `chmod 600`.
     /// Only a start reports this problem, and not on Windows.
     #[error(
-        "every user of this host can access it (mode {mode:04o}): make sure that the node's user owns it, and run `chmod 600` on it"
+        "every user of this machine can access it (mode {mode:04o}): make sure that the node's user owns it, and run `chmod 600` on it"
     )]
     Exposed {
         /// The permissions of the file, as in `chmod`.

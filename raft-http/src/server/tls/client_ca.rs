@@ -29,8 +29,7 @@ pub(in crate::server) fn check_separate(
             .any(|key| key.raw == ca.public_key().raw || ca.verify_signature(Some(key)).is_ok())
     };
     if parse_all(&client_ders).any(is_trusted_by_nodes) {
-        let why = "the nodes trust this CA too, so every HTTP client could pose as a node: create a separate CA for the \
-                   clients, with `raftctl cert ca`";
+        let why = "the nodes trust this CA too, so every HTTP client could pose as a node: give the clients their own CA";
         return Err(ServeError::file(client_ca, why));
     }
     Ok(())

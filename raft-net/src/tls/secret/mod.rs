@@ -66,15 +66,14 @@ pub enum SecretProblem {
     },
     /// A line is a message of `raftctl secret`, whose output was saved instead of the file that it has created.
     #[error(
-        "line {line} is a message of `raftctl secret`, which anyone can guess: use the file that was named in `--out`. If a \
-         cluster has used this text, change its secret"
+        "line {line} is a message of `raftctl secret`, which anyone can guess: use the file from `--out`"
     )]
     #[non_exhaustive]
     PrintedText {
         /// The number of the line, from 1 on.
         line: usize,
     },
-    /// Every user of the machine can read the file. Only a start reports this problem.
+    /// Every user of the machine can read or change the file. Only a start reports this problem.
     #[error("{}", exposure::Exposed)]
     Exposed,
     /// There are more than two secrets.
