@@ -196,6 +196,7 @@ fn a_service_refuses_the_ca_of_the_nodes_before_its_node_starts() {
         .client_ca(files.path("node-ca"), [Right::Read]);
 
     let code = raft_http::Service::new(config, http)
+        .task(async |raft| Ok(raft.shutdown().await?))
         .run(crate::support::Counters::default(), |_| Api::new());
     assert_eq!(code, 2.into());
     assert!(!files.path("data").exists());
