@@ -1,7 +1,7 @@
 //! Copies and deletes data folders, and writes private files.
 
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write as _};
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
@@ -54,6 +54,21 @@ pub fn remove_folder_in_use(folder: &Path) {
         Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => false,
         Err(error) => panic!("cannot delete {}: {error}", folder.display()),
     });
+}
+
+/// Writes a file that only its owner can read, as a node requires for secrets, keys and tokens.
+///
+/// # Panics
+/// The file cannot be written.
+pub fn write_private(path: impl AsRef<Path>, content: impl AsRef<[u8]>) {
+    let mut options = fs::OpenOptions::new();
+    options.write(true).create(true).truncate(true);
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+
+    let mut file = options.open(path).expect("cannot create a private file");
+    file.write_all(content.as_ref())
+        .expect("cannot write a private file");
 }
 
 #[cfg(test)]
@@ -120,21 +135,4 @@ mod tests {
             assert_eq!(fs::read_to_string(path(file)).unwrap(), text, "{file}");
         }
     }
-}
-
-/// Writes a file that only its owner can read, as a node requires for secrets, keys and tokens.
-///
-/// # Panics
-/// The file cannot be written.
-pub fn write_private(path: impl AsRef<Path>, content: impl AsRef<[u8]>) {
-    use std::io::Write as _;
-
-    let mut options = fs::OpenOptions::new();
-    options.write(true).create(true).truncate(true);
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-
-    let mut file = options.open(path).expect("cannot create a private file");
-    file.write_all(content.as_ref())
-        .expect("cannot write a private file");
 }
