@@ -13,7 +13,7 @@ pub(in crate::server) fn check_separate(
     client_ca: Option<&Path>,
     node_ca: Option<&Path>,
 ) -> Result<(), ServeError> {
-    let (Some(client_ca), Some(node_ca)) = (client_ca, node_ca) else {
+    let Some((client_ca, node_ca)) = client_ca.zip(node_ca) else {
         return Ok(());
     };
 
