@@ -258,6 +258,7 @@ pub mod monitoring {
     pub use raft_core::PeerState;
     pub use raft_net::{PeerStats, RoundTrip};
 
+    pub use crate::message::condition::{ConditionKind, MemberCondition, MemberWarning, Severity};
     pub use crate::message::health::{Health, NotReady};
     pub use crate::message::missing_leader::{MissingLeader, MissingVoter};
     pub use crate::message::report::{HistoryEvent, HistoryKind};

@@ -133,12 +133,8 @@ pub(crate) enum Command {
     ///
     /// Give the same file to every node, with --cluster-secret-file. To replace a secret while the cluster runs, add the
     /// new one to that file as its second line, then make it the first, and then remove the old one. After each step,
-    /// wait until `raftctl status` shows the change for all nodes.
-    Secret {
-        /// The file to create. It must not exist.
-        #[arg(long, value_name = "FILE")]
-        out: PathBuf,
-    },
+    /// run `raftctl secret --wait-for FILE`.
+    Secret(SecretArgs),
     /// Create certificates for TLS between the nodes: a CA, and a certificate for each node.
     ///
     /// They are meant for development and small clusters. With a CA of your own, give each node a certificate that
@@ -161,6 +157,20 @@ pub(crate) enum CertCommand {
     ///
     /// With --force, this renews the files of a running node, which loads them within seconds.
     Node(CertNodeArgs),
+}
+
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("action").required(true))]
+pub(crate) struct SecretArgs {
+    /// The file to create. It must not exist.
+    #[arg(long, value_name = "FILE", group = "action")]
+    pub(crate) out: Option<PathBuf>,
+    /// Wait until all members of a running cluster have loaded exactly the secrets in this file, in the same order.
+    #[arg(long, value_name = "FILE", group = "action")]
+    pub(crate) wait_for: Option<PathBuf>,
+    /// How long --wait-for waits before it fails.
+    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = humantime::parse_duration, conflicts_with = "out")]
+    pub(crate) timeout: std::time::Duration,
 }
 
 #[derive(Debug, clap::Args)]

@@ -37,7 +37,9 @@ use raft_actor::service::{exit_without_secrets, with_cleanup};
 use raft_net::TlsNameError;
 use raft_storage::offline::OfflineError;
 
-use crate::args::{Args, BackupArgs, CertCommand, Command, LogCommand, SnapshotCommand};
+use crate::args::{
+    Args, BackupArgs, CertCommand, Command, LogCommand, SecretArgs, SnapshotCommand,
+};
 use crate::out::{Exit, Out};
 use crate::remote::{Failure, NodeArgs, Task};
 
@@ -98,6 +100,11 @@ fn run(command: Command, nodes: &NodeArgs, out: &mut Out) -> anyhow::Result<Exit
             to: None,
             stale,
         }) => remote::run(nodes, Task::Backup { file, stale }, out),
+        Command::Secret(SecretArgs {
+            wait_for: Some(file),
+            timeout,
+            ..
+        }) => remote::run(nodes, Task::WaitForSecret { file, timeout }, out),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Args::command(), "raftctl", &mut script);
@@ -130,7 +137,7 @@ fn run(command: Command, nodes: &NodeArgs, out: &mut Out) -> anyhow::Result<Exit
         Command::Repair(args) => with_cleanup(&args.to, || repair::repair(&args, out)),
         Command::Restore(args) => with_cleanup(&args.dir, || restore::restore(&args, out)),
         Command::Convert(args) => with_cleanup(&args.to, || convert::convert(&args, out)),
-        Command::Secret { out: file } => secret::create(&file, out),
+        Command::Secret(args) => secret::create(&args.out.unwrap_or_default(), out),
         Command::Cert(CertCommand::Ca(args)) => cert::ca(&args, out),
         Command::Cert(CertCommand::Node(args)) => cert::node(&args, out),
         Command::Recover(args) => recover::recover(&args, out),

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - No file is replaced, and the secret is never printed.
-//! - A node refuses every printed line as a secret, so a new wording must be added to its list.
+//! - A node refuses every line that this module prints as a secret, so a new wording must be added to its list.
 //! - Only its owner can read the file. On Windows, the file inherits the access list of its folder instead.
 
 use std::fs::{self, File};

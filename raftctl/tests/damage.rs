@@ -365,6 +365,12 @@ async fn a_comparison_that_meets_a_malformed_page_makes_the_status_show_it() {
         code == 3 && output.contains("has damaged data")
     })
     .await;
+
+    let url = cluster.nodes[0].server.url();
+    let id = cluster.nodes[1].id.0;
+    tokio::task::block_in_place(|| {
+        crate::conditions::expect_condition(url, id, "damaged", "damaged")
+    });
     cluster.stop(None).await;
 }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Mutex;
 
 use crate::common::told;
+use crate::conditions::expect_condition;
 use raft_actor::testing::TestCluster;
 use raft_actor::{
     ApplyError, DiskStateMachine, EntryContext, Fatal, NodeId, OnDisk, Raft, Record, SnapshotWriter,
@@ -79,6 +80,7 @@ fn the_status_and_readyz_name_a_locked_database() {
     wait_until(true);
     let warnings = runtime.block_on(raft.health()).unwrap().warnings;
     assert_eq!(warnings[0].kind(), "DatabaseLocked");
+    expect_condition(server.url(), 1, "stuck", "database locked");
     drop(lock);
     wait_until(false);
     runtime.block_on(raft.shutdown()).unwrap();

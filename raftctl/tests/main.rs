@@ -8,6 +8,7 @@
 mod cert;
 mod cli;
 mod common;
+mod conditions;
 mod damage;
 mod extract;
 mod extraction;

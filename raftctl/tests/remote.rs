@@ -341,18 +341,29 @@ fn the_status_has_the_warnings_of_all_listed_nodes() {
 }
 
 #[test]
-fn the_status_shows_a_member_without_disk_space() {
-    let mut member = MemberReport::default();
-    member.state = MemberState::CatchingUp;
-    let mut report = json!(ClusterReport::default());
-    report["members"] = json!([member]);
-    report["members"][0]["missing_disk_bytes"] = 1.into();
-    let url = fake_node(move || response(200, report.to_string().as_bytes()));
-    until(&url, &["status"], 4, "needs disk space");
+fn the_report_of_an_older_release_shows_plain_states_and_unknown_warnings() {
+    let mut report = ClusterReport::default();
+    report.node.id = "1".to_owned();
+    for (id, state) in [("1", MemberState::Healthy), ("2", MemberState::CatchingUp)] {
+        let mut member = MemberReport::default();
+        member.id = id.to_owned();
+        member.state = state;
+        report.members.push(member);
+    }
+
+    let url = fake_node(move || response(200, json!(report).to_string().as_bytes()));
+    let status = until(&url, &["status"], 4, "The warnings of node 2 are unknown.");
+    assert!(status.contains("  catching up  "), "{status}");
+    until(
+        &url,
+        &["status", "--json"],
+        4,
+        r#""warnings_unknown":["2"]"#,
+    );
 }
 
 #[test]
-fn the_status_shows_a_damaged_member_and_the_last_check() {
+fn the_status_of_an_older_release_fails_for_a_damaged_member_and_shows_the_last_check() {
     let mut report = ClusterReport::default();
     report.node.id = "1".to_owned();
     report.node.leader = Some("1".to_owned());
@@ -365,13 +376,11 @@ fn the_status_shows_a_damaged_member_and_the_last_check() {
         report.members.push(member);
     }
     let url = fake_node(move || response(200, json!(report).to_string().as_bytes()));
-    let status = until(&url, &["status"], 3, "Checked for damage: 5s ago on node 1");
-    let row = status.lines().find(|line| line.starts_with("2 ")).unwrap();
-    assert!(row.contains(" damaged "), "{status}");
+    until(&url, &["status"], 3, "Checked for damage: 5s ago on node 1");
 }
 
 #[test]
-fn a_node_with_a_damaged_database_is_neither_outvoted_nor_trusted() {
+fn a_node_with_a_damaged_database_cannot_be_trusted() {
     let mut report = ClusterReport::default();
     report.node.id = "1".to_owned();
     report.node.leader = Some("1".to_owned());
@@ -387,7 +396,6 @@ fn a_node_with_a_damaged_database_is_neither_outvoted_nor_trusted() {
         report.members.push(member);
     }
     let url = fake_node(move || response(200, json!(report).to_string().as_bytes()));
-    assert!(!until(&url, &["status"], 3, " damaged ").contains("outvoted"));
     until(&url, &["compare", "--trust", "1"], 2, "add --yes");
     until(
         &url,

@@ -22,10 +22,11 @@ use tokio::sync::watch;
 
 use super::cursor_store::{CursorId, CursorStore};
 use super::cursor_watch::LostSubscriber;
+use super::stall_watch::StallWatch;
 use super::subscription::SubscriptionLog;
 use super::{Delivery, SystemWatch};
 use crate::SubscribeError;
-use crate::monitoring::HealthWarning;
+use crate::monitoring::{ErrorText, HealthWarning};
 use crate::shared::memory::SharedMemory;
 
 /// How often cursors are saved. Each save needs a disk sync.
@@ -56,6 +57,9 @@ pub(crate) struct Cursor {
     last_attempt: Cell<Option<(LogIndex, tokio::time::Instant)>>,
     /// Set from the failure of a subscription until the next one begins.
     pub(super) lost_subscriber: RefCell<Option<LostSubscriber>>,
+    /// The first event that the previous subscription has left unhandled.
+    pub(super) unhandled_event: Cell<Option<LogIndex>>,
+    pub(super) stall_watch: RefCell<StallWatch>,
 }
 
 impl Cursor {
@@ -217,11 +221,13 @@ impl Cursors {
     ) -> Option<HealthWarning> {
         let waiting_events = self.cursors.iter().filter_map(|(name, state)| {
             let mut lost = state.cursor.lost_subscriber.borrow_mut();
-            lost.as_mut()?.check(node, name, log, now)
+            let index = lost.as_mut()?.check(node, name, log, now)?;
+            Some((index, name))
         });
 
-        let index = waiting_events.min()?;
-        Some(HealthWarning::SubscriberGone { index })
+        let (index, name) = waiting_events.min()?;
+        let cursor = ErrorText::new(name);
+        Some(HealthWarning::SubscriberGone { index, cursor })
     }
 
     /// Returns the cursors that have moved since they were last saved.

@@ -18,6 +18,7 @@ mod records;
 mod registry;
 mod replica;
 mod session_watch;
+mod stall_watch;
 pub(crate) mod subscriber;
 pub(crate) mod subscription;
 mod system_watch;
@@ -117,6 +118,7 @@ pub(crate) struct Delivery {
     applier: Applier<ActorPorts>,
     cursors: Cursors,
     cursor_warnings: WarningSource,
+    stall_warnings: WarningSource,
     subscriptions: Subscriptions,
     waiters: Waiters,
     scan_limiter: ScanLimiter,
@@ -231,11 +233,14 @@ impl Delivery {
 
         let cursor_warnings = WarningSource::default();
         parts.memory.add_warning_source(&cursor_warnings);
+        let stall_warnings = WarningSource::default();
+        parts.memory.add_warning_source(&stall_warnings);
 
         let shares_caller_thread = thread == Thread::SharedWithNode;
         Self {
             id: parts.id,
             cursor_warnings,
+            stall_warnings,
             cursors,
             applier: Applier::new(
                 parts.id,
@@ -301,6 +306,7 @@ impl Delivery {
             self.waiters.remove_abandoned();
             self.subscriptions.remove_abandoned();
             self.update_metrics();
+            self.update_stall_warning(now);
         }
         if !self.applier.has_ended {
             self.cursors.save_if_due(now);
@@ -311,6 +317,11 @@ impl Delivery {
     fn update_cursor_warning(&self, now: Instant) {
         let warning = self.cursors.check_subscribers(self.id, self.log(), now);
         *raft_net::lock(&self.cursor_warnings) = warning.into_iter().collect();
+    }
+
+    fn update_stall_warning(&self, now: Instant) {
+        let warning = self.subscriptions.check_stalls(self.id, now);
+        *raft_net::lock(&self.stall_warnings) = warning.into_iter().collect();
     }
 
     /// Whether the node's actor has been gone for [`NODE_GONE_TIMEOUT`], for example because its thread has ended.

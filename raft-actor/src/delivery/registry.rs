@@ -18,7 +18,7 @@ use super::subscriber::SubscriberState;
 use super::subscription::Subscription;
 use crate::message::Destination;
 use crate::message::ending::SubscriptionControl;
-use crate::monitoring::SubscriberReport;
+use crate::monitoring::{HealthWarning, SubscriberReport};
 use crate::shared::warnings::LimitedWarning;
 use crate::{ForgetCursor, NodeFailure, Position, Subscribe, SubscribeError, SubscriptionEnd};
 
@@ -125,6 +125,19 @@ impl Subscriptions {
                 lag: applied.0.saturating_sub(position.0),
             })
         })
+    }
+
+    /// Returns a warning about the stuck subscriber that is furthest behind.
+    pub(super) fn check_stalls(&self, node: NodeId, now: Instant) -> Option<HealthWarning> {
+        let stuck = self.tasks.iter().filter_map(|task| {
+            let name = task.cursor_name.as_ref()?;
+            let subscriber = task.subscriber.upgrade()?;
+            let warning = subscriber.check_stall(node, name, now)?;
+            Some((subscriber.position(), warning))
+        });
+
+        let (_, warning) = stuck.min_by_key(|(position, _)| *position)?;
+        Some(warning)
     }
 
     pub(super) fn len(&self) -> usize {

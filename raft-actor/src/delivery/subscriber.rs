@@ -14,17 +14,20 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, ready};
+use std::time::Instant;
 
 use actix::{MailboxError, Message, Recipient};
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, MaybeDone, maybe_done};
-use raft_core::LogIndex;
+use raft_core::{LogIndex, NodeId};
 
 use super::cursor_watch::LostSubscriber;
 use super::cursors::Cursor;
 use super::records::{UpdateRecord, to_update_batch};
+use super::stall_watch::Work;
 use crate::message::ending::SubscriptionControl;
 use crate::message::{Destination, Subscriber};
+use crate::monitoring::HealthWarning;
 use crate::{Delivered, DeliveredBatch, SubscriptionEnd};
 
 /// See the [module](self).
@@ -164,6 +167,36 @@ impl SubscriberState {
         !self.unfinished.borrow().is_empty()
     }
 
+    /// Returns a warning if this subscriber's cursor, `name`, has been [stuck](super::stall_watch) for too long.
+    pub(super) fn check_stall(
+        &self,
+        node: NodeId,
+        name: &str,
+        now: Instant,
+    ) -> Option<HealthWarning> {
+        let cursor = self.cursor.borrow();
+        let cursor = cursor.as_ref()?;
+        let position = self.position();
+
+        // The position of a stream moves only at the end of a batch.
+        let received = self.control.received();
+        let left_over = cursor
+            .unhandled_event
+            .get()
+            .filter(|event| *event > position);
+        let work = left_over.or(self.first_unfinished()).map(|event| Work {
+            event: event.max(received),
+            progress: position.next().max(received),
+        });
+        cursor.stall_watch.borrow_mut().check(node, name, work, now)
+    }
+
+    /// Returns the first event whose handler has not finished.
+    fn first_unfinished(&self) -> Option<LogIndex> {
+        let unfinished = self.unfinished.borrow();
+        unfinished.front().map(|request| request.first)
+    }
+
     /// Advances the position until all messages are handled. Fails if a handler's result will never be ready.
     pub(super) fn wait_until_handled(&self) -> impl Future<Output = Result<(), SubscriptionEnd>> {
         poll_fn(|cx| {
@@ -200,6 +233,10 @@ impl SubscriberState {
             self.report_loss_to_cursor();
         }
 
+        if let Some(cursor) = &*self.cursor.borrow() {
+            cursor.unhandled_event.set(self.first_unfinished());
+        }
+
         // Oldest first, an actor on another thread could skip one event and still handle the next.
         for request in self.unfinished.take().into_iter().rev() {
             drop(request);
@@ -213,10 +250,7 @@ impl SubscriberState {
             return;
         };
 
-        let next = match self.unfinished.borrow().front() {
-            Some(request) => request.first,
-            None => self.position().next(),
-        };
+        let next = self.first_unfinished().unwrap_or(self.position().next());
         let wants_updates = matches!(self.destination, Destination::Updates(_));
         let lost = LostSubscriber::new(self.control.cancellation.clone(), wants_updates, next);
         cursor.lost_subscriber.replace(Some(lost));

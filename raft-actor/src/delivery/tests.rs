@@ -24,6 +24,7 @@ mod cursors;
 pub(crate) mod folder;
 mod lost_subscribers;
 mod persisted;
+mod stuck_subscribers;
 mod subscribers;
 
 /// Stands in for the node, and records the proposals that are returned to it.

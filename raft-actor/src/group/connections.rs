@@ -20,6 +20,7 @@ impl<P: Ports> Group<P> {
         if self.fail_if_old_copy(&event) {
             return;
         }
+        self.record_attempt(&event);
 
         match event {
             PeerEvent::Connected { peer: id, hello } => {
@@ -104,6 +105,21 @@ impl<P: Ports> Group<P> {
                 self.fail(NodeFailure::PartStopped("the listener"));
             }
             PeerEvent::Turned { .. } => {}
+        }
+    }
+
+    /// Remembers how the last attempt to connect has ended, so that the status can name the cause.
+    fn record_attempt(&mut self, event: &PeerEvent) {
+        let (id, refusal, is_port_closed) = match event {
+            PeerEvent::Connected { peer, .. } => (peer, None, false),
+            PeerEvent::Refused { peer, reason } => (peer, Some(reason.clone()), false),
+            PeerEvent::Unreachable { peer, refused, .. } => (peer, None, *refused),
+            _ => return,
+        };
+
+        if let Some(peer) = self.view.peers.get_mut(id) {
+            peer.refusal = refusal;
+            peer.is_port_closed = is_port_closed;
         }
     }
 

@@ -29,6 +29,19 @@ pub(crate) struct HealthMonitor {
     pub(crate) leaderless: LeaderlessMonitor,
 }
 
+impl HealthMonitor {
+    pub(super) fn is_database_locked(&self) -> bool {
+        self.beginning
+            .is_some_and(|(_, checks)| checks > SLOW_CHECKS)
+    }
+
+    /// Returns when the oldest pending disk write began, if it is slow.
+    pub(super) fn slow_write_since(&self) -> Option<Instant> {
+        let ((_, since), checks) = self.oldest_write?;
+        (checks >= SLOW_CHECKS).then_some(since)
+    }
+}
+
 /// An operation that has not finished, and the number of consecutive checks that have seen it.
 type Pending<T> = Option<(T, u32)>;
 
@@ -47,6 +60,27 @@ fn certificate_order(warning: &HealthWarning) -> Option<(bool, SystemTime)> {
         certificate.kind == CertificateKind::Ca,
         certificate.not_after,
     ))
+}
+
+/// Logs the warnings that have begun. Those that this function leaves out are logged where they arise.
+fn log_changes(previous: &[HealthWarning], current: &[HealthWarning]) {
+    for warning in current {
+        let is_logged_here =
+            warning.certificate().is_some() || matches!(warning, HealthWarning::ExposedFile { .. });
+        if is_logged_here && !previous.contains(warning) {
+            tracing::warn!("{warning}");
+        }
+    }
+
+    let is_stuck = |it: &&HealthWarning| matches!(it, HealthWarning::StateMachineStuck { .. });
+    match (
+        previous.iter().find(is_stuck),
+        current.iter().find(is_stuck),
+    ) {
+        (None, Some(warning)) => tracing::error!("{warning}"),
+        (Some(_), None) => tracing::info!("the warning about the stuck state machine has ended"),
+        _ => {}
+    }
 }
 
 impl<P: Ports> Group<P> {
@@ -81,15 +115,11 @@ impl<P: Ports> Group<P> {
 
     /// Collects the warnings, publishes them for the handle and in the metrics, and returns them.
     pub(crate) fn publish_warnings(&self) -> Vec<HealthWarning> {
-        let is_locked = self
-            .health
-            .beginning
-            .is_some_and(|(_, checks)| checks > SLOW_CHECKS);
         let space = self.view.space.status(self.ports.applied().index);
         let tls_error = self.ports.local().tls_reload_error();
         let exposed_file = self.ports.local().exposed_file();
         let own = [
-            is_locked.then_some(HealthWarning::DatabaseLocked),
+            self.obstacle_warning(),
             self.comparison_warning(),
             self.healing.warning,
             self.conversion_warning(),
@@ -119,14 +149,7 @@ impl<P: Ports> Group<P> {
         self.observer.metrics.update_warnings(&warnings);
         let previous = self.observer.shared.warnings.replace(warnings.clone());
 
-        // The other warnings are logged where they arise.
-        for warning in &warnings {
-            let is_logged_here = warning.certificate().is_some()
-                || matches!(warning, HealthWarning::ExposedFile { .. });
-            if is_logged_here && !previous.contains(warning) {
-                tracing::warn!("{warning}");
-            }
-        }
+        log_changes(&previous, &warnings);
         warnings
     }
 

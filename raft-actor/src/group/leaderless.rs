@@ -8,6 +8,7 @@ use raft_core::NodeId;
 use raft_core::membership::Configuration;
 use raft_core::quorum::majority;
 
+use crate::group::mismatch::Mismatch;
 use crate::group::view::{GroupView, Lifecycle, Peer};
 use crate::message::missing_leader::{MissingLeader, MissingVoter};
 use crate::shared::link::Link;
@@ -67,7 +68,12 @@ impl LeaderlessMonitor {
         let is_quorum_lost = is_quorum_lost(configuration, &missing);
         let refuses = |id: &NodeId| view.peers.get(id).is_some_and(|peer| peer.refuses);
         let refused_by: Vec<_> = missing.iter().copied().filter(refuses).collect();
-        let may_recover = is_quorum_lost && refused_by.is_empty();
+        let has_mismatch = |id: &NodeId| {
+            let refusal = view.peers.get(id).and_then(|peer| peer.refusal.as_ref());
+            refusal.and_then(Mismatch::of).is_some()
+        };
+        let mismatched: Vec<_> = missing.iter().copied().filter(has_mismatch).collect();
+        let may_recover = is_quorum_lost && refused_by.is_empty() && mismatched.is_empty();
 
         let mut left = &voters - &missing;
         left.insert(view.id);
@@ -93,6 +99,7 @@ impl LeaderlessMonitor {
             is_quorum_lost,
             recover,
             refused_by,
+            mismatched,
         };
 
         if self.should_log(since, now) {
@@ -193,6 +200,7 @@ mod tests {
             is_quorum_lost: true,
             recover: Some(recovery_command(Path::new("data/1"), &[NodeId(1)])),
             refused_by: Vec::new(),
+            mismatched: Vec::new(),
         };
         assert_eq!(
             leader.to_string(),

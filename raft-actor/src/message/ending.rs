@@ -25,6 +25,8 @@ pub(crate) struct SubscriptionControl {
     has_actor: Arc<AtomicBool>,
     /// The last entry that the reader of a stream has confirmed, or 0. It counts when the subscription ends.
     confirmed: Arc<AtomicU64>,
+    /// The entry of the last event that the reader of a stream with a cursor has received, or 0.
+    received: Arc<AtomicU64>,
 }
 
 impl SubscriptionControl {
@@ -36,6 +38,7 @@ impl SubscriptionControl {
             new_waiter: Arc::default(),
             has_actor: Arc::new(AtomicBool::new(true)),
             confirmed: Arc::default(),
+            received: Arc::default(),
         }
     }
 
@@ -83,6 +86,14 @@ impl SubscriptionControl {
 
     pub(crate) fn confirmed(&self) -> LogIndex {
         LogIndex(self.confirmed.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn set_received(&self, index: LogIndex) {
+        self.received.store(index.0, Ordering::Relaxed);
+    }
+
+    pub(crate) fn received(&self) -> LogIndex {
+        LogIndex(self.received.load(Ordering::Relaxed))
     }
 
     pub(crate) fn has_ended(&self) -> bool {

@@ -27,12 +27,14 @@ pub struct MissingLeader {
     /// **Use it only if the missing nodes are lost permanently.** Data that only they have is lost, and they must never
     /// be started again with their old data folders.
     ///
-    /// This is `None` if the quorum is not lost, if this node has no data folder, or if other nodes
-    /// [refuse](Self::refused_by) this node.
+    /// This is `None` if the quorum is not lost, if this node has no data folder, or if a missing voter is known to run:
+    /// see [`refused_by`](Self::refused_by) and [`mismatched`](Self::mismatched).
     pub recover: Option<String>,
     /// The missing voters that are running but refuse this node permanently, for example because an operator has run
     /// the [recovery command](Self::recover) on them and left this node out.
     pub refused_by: Vec<NodeId>,
+    /// The missing voters that are running, but whose secret, certificate, user or release does not fit this node's.
+    pub mismatched: Vec<NodeId>,
 }
 
 /// A voter that is not connected to a node, or does not answer its pings.
@@ -84,6 +86,13 @@ impl fmt::Display for MissingLeader {
                 f,
                 ". The cluster continues without this node, which is refused by node {}: keep its data folder, check \
                  that `raftctl status` shows a healthy majority there, and let it `join` again with an empty folder",
+                ids.join(", ")
+            )?;
+        } else if !self.mismatched.is_empty() {
+            let ids: Vec<_> = self.mismatched.iter().map(NodeId::to_string).collect();
+            write!(
+                f,
+                ". Keep all data folders, and correct what keeps this node from connecting to the running node {}",
                 ids.join(", ")
             )?;
         } else if self.is_quorum_lost {

@@ -7,7 +7,10 @@ use raft_core::{LogIndex, NodeId, Term};
 
 use crate::errors::NodeEnded;
 use crate::members::{MemberRole, VersionStatus};
-use crate::monitoring::{FailureTolerance, Health, HealthWarning, NodeStatus, UnhealthyReason};
+use crate::monitoring::{
+    FailureTolerance, Health, HealthWarning, MemberCondition, MemberWarning, NodeStatus,
+    UnhealthyReason,
+};
 
 /// Asks for a [`ClusterReport`]; see [`Raft::report`](crate::Raft::report).
 #[derive(Clone, Copy, Debug, Message)]
@@ -85,6 +88,11 @@ pub struct MemberReport {
     pub role: MemberRole,
     /// The [leadership priority](crate::members::ChangeMembership::priority) of the member.
     pub priority: u32,
+    /// How the member is and what to do, in words. It follows from the other fields, and from what the member reports.
+    pub condition: MemberCondition,
+    /// The member's warnings, the most urgent one first. They are `None` if they are unknown: the member has not answered
+    /// in the last two seconds, or its release does not report them.
+    pub warnings: Option<Vec<MemberWarning>>,
     /// Why the member is not healthy, or `None` if it is.
     pub unhealthy: Option<UnhealthyReason>,
     /// Whether the member's log, snapshot or database has damage that is not repaired. A damaged member can still be
@@ -106,7 +114,8 @@ pub struct MemberReport {
     /// Whether the member refuses requests, because most of its listed nodes belong to
     /// [another cluster](crate::monitoring::HealthWarning::OtherCluster).
     pub is_outnumbered: bool,
-    /// How long the member has been unreachable. The time before the start of the observing node does not count.
+    /// How long the member has been unreachable. A connection that has brought it no progress does not end that time. The
+    /// time before the start of the observing node does not count.
     pub unreachable_for: Option<Duration>,
     /// The number of entries that the member has not acknowledged or, if it applies them too slowly, not applied.
     pub lag: Option<u64>,

@@ -158,7 +158,8 @@ impl std::fmt::Debug for SnapshotReader {
 /// The node logs every `Subscribe` that fails: as a warning, or as an error if no caller awaits the response.
 ///
 /// With `ResponseFuture`, `ResponseActFuture` or several threads of a `SyncArbiter`, events can finish in any order. A
-/// subscription keeps its actor running. The metric `raft_subscriber_lag_entries` shows a handler that is stuck.
+/// subscription keeps its actor running. The metric `raft_subscriber_lag_entries` shows a handler that is stuck, and
+/// with a cursor, the node also [warns](crate::monitoring::HealthWarning::SubscriberStuck).
 ///
 /// # Clients that connect and return
 /// For a new client, send [`ReadIndex`](crate::messages::ReadIndex), and subscribe [from](Self::from_index) the `next()` of that index.

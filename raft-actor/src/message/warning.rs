@@ -7,7 +7,7 @@
 //! Invariant: a name never changes, because alerts and scripts depend on it.
 
 use std::path::Path;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use raft_core::LogIndex;
 use raft_net::CertificateValidity;
@@ -319,22 +319,21 @@ warnings! {
     },
     /// The subscription of a [cursor](crate::Subscribe::from_cursor) has ended without being
     /// [cancelled](crate::Subscription::cancel), and an event has waited for 30 seconds since. Usually, the handler has
-    /// panicked. The node logs the name of the cursor. A new subscriber, [`ForgetCursor`](crate::ForgetCursor) or a
-    /// restart ends the warning.
+    /// panicked. A new subscriber, [`ForgetCursor`](crate::ForgetCursor) or a restart ends the warning.
     ///
     /// These failures cause no warning:
     ///
     /// - a subscription without a cursor ends, or a stream is dropped
-    /// - a handler never finishes, which the metric `raft_subscriber_lag_entries` shows
-    /// - a supervised actor subscribes again and again, and always fails at the same event
     /// - the program does not subscribe after a restart, or its `Subscribe` is refused
     #[error(
-        "a cursor has lost its subscriber, so the events from entry {index} on are not handled: this node's log names \
-         the cursor. Look there for a panic, correct it, and restart the program"
+        "a cursor has lost its subscriber, so the events from entry {index} on are not handled for {cursor:?}: look for \
+         a panic in this node's log, correct it, and restart the program"
     )]
     SubscriberGone: Today {
         /// The entry of the first event that waits. With several such cursors, it is the lowest one.
         index: LogIndex,
+        /// The name of the cursor.
+        cursor: ErrorText,
     },
     /// The cluster uses library version 4, but this node cannot add checksums to its SQLite database. It works as before,
     /// so only a comparison finds a value that its disk has changed.
@@ -369,6 +368,33 @@ warnings! {
     TooManyConnections: Now {
         /// The limit of connections. A low limit of open files makes it lower than the configured one.
         limit: usize,
+    },
+    /// The state machine has been blocked for ten seconds, for example by a command or a read that does not return. The node
+    /// keeps voting and storing entries, but applies none, and is not ready. It continues when the call returns.
+    #[error("{}", describe_stuck_machine(*.index, *.duration))]
+    StateMachineStuck: Now {
+        /// The entry that is being applied, or `None` if something else blocks the state machine.
+        index: Option<LogIndex>,
+        /// For how long the state machine has been blocked.
+        duration: Duration,
+    },
+    /// The subscriber of a [cursor](crate::Subscribe::from_cursor) has made no progress for 30 seconds, although an event
+    /// waits: its handler does not return, its stream is not read, or a supervised actor always fails at that event. A
+    /// [`DeliveredBatch`](crate::DeliveredBatch) counts as one event.
+    ///
+    /// A subscriber without a cursor causes no warning, because it often serves a client, which may be slow.
+    #[error(
+        "the subscriber of the cursor {cursor:?} has been stuck at entry {index} for {} s: find out what its handler waits \
+         for, or why it fails",
+        duration.as_secs()
+    )]
+    SubscriberStuck: Today {
+        /// The name of the cursor. If several are stuck, this is the one that is furthest behind.
+        cursor: ErrorText,
+        /// The entry of the first event that waits.
+        index: LogIndex,
+        /// For how long that event has waited.
+        duration: Duration,
     },
 }
 
@@ -445,8 +471,8 @@ impl HealthWarning {
     }
 }
 
-/// The first 200 bytes of an error message, without control characters. Unlike a `String`, it can be part of a
-/// [`HealthWarning`], which is `Copy`.
+/// An error message or a name, without control characters. Above 200 bytes, it is cut, and ends in `…`. Unlike a
+/// `String`, it can be part of a [`HealthWarning`], which is `Copy`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ErrorText([u8; 200]);
@@ -454,9 +480,13 @@ pub struct ErrorText([u8; 200]);
 impl ErrorText {
     pub(crate) fn new(text: &str) -> Self {
         let mut bytes = [0; 200];
-        let text = text.replace(char::is_control, " ");
-        let len = bytes.len().min(text.len());
-        bytes[..len].copy_from_slice(&text.as_bytes()[..len]);
+        let mut text = text.replace(char::is_control, " ");
+        if text.len() > bytes.len() {
+            text.truncate(text.floor_char_boundary(bytes.len() - '…'.len_utf8()));
+            text.push('…');
+        }
+
+        bytes[..text.len()].copy_from_slice(text.as_bytes());
         Self(bytes)
     }
 
@@ -477,6 +507,20 @@ impl std::fmt::Display for ErrorText {
 impl std::fmt::Debug for ErrorText {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.as_str().fmt(f)
+    }
+}
+
+fn describe_stuck_machine(index: Option<LogIndex>, duration: Duration) -> String {
+    let seconds = duration.as_secs();
+    match index {
+        Some(index) => format!(
+            "this node applies no further commands, because `apply` has been stuck at entry {index} for {seconds} s. If that \
+             command is only slow, wait. Otherwise, find out what it waits for, because a restart applies it again"
+        ),
+        None => format!(
+            "this node applies no commands, because its state machine has been stuck for {seconds} s between two commands: \
+             look for a read or a snapshot that does not return, and check the disk"
+        ),
     }
 }
 

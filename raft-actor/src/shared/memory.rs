@@ -40,6 +40,9 @@ pub(crate) struct SharedMemory {
     activity: AtomicU64,
     /// The index of the entry for which the applier is beginning a transaction, or 0.
     beginning_index: AtomicU64,
+    /// The index of the entry that the applier is applying, or 0.
+    applying_index: AtomicU64,
+    is_restoring: AtomicBool,
     pub(crate) log_sizes: LogSizes,
     /// The positions of the named cursors. They are updated whenever the cursors are saved.
     pub(crate) cursors: Mutex<BTreeMap<String, LogIndex>>,
@@ -115,6 +118,26 @@ impl SharedMemory {
 
     pub(crate) fn clear_beginning_index(&self) {
         self.set_beginning_index(LogIndex::ZERO);
+    }
+
+    pub(crate) fn set_applying_index(&self, index: Option<LogIndex>) {
+        let index = index.unwrap_or_default();
+        self.applying_index.store(index.0, Ordering::Relaxed);
+    }
+
+    /// The entry that the applier is applying.
+    pub(crate) fn applying_index(&self) -> Option<LogIndex> {
+        let index = self.applying_index.load(Ordering::Relaxed);
+        (index > 0).then_some(LogIndex(index))
+    }
+
+    pub(crate) fn set_restoring(&self, is_restoring: bool) {
+        self.is_restoring.store(is_restoring, Ordering::Relaxed);
+    }
+
+    /// Whether the applier is restoring a snapshot.
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.is_restoring.load(Ordering::Relaxed)
     }
 
     pub(crate) fn add_growth(&self, bytes: u64) {

@@ -43,6 +43,7 @@ mod membership;
 mod minority;
 mod nesting;
 mod new_release;
+mod no_progress;
 mod observe;
 mod old_copies;
 mod old_nodes;

@@ -7,24 +7,24 @@
 
 /**
  * The fields that the page uses. `src/wire/` describes them.
+ * @typedef {{ severity: string, label: string, text: string }} Condition
+ * @typedef {{ kind: string, urgency: string, text: string }} Warning
  * @typedef {{ id: string, address: string, role: string, votes: boolean, state: string, reason: string?,
- *   unreachable_ms: number?, lag: number?, round_trip_ms: number?, url: string?, disk_sync_ms: number?,
+ *   condition?: Condition, warnings?: Warning[] | null, lag: number?, round_trip_ms: number?, url: string?, disk_sync_ms: number?,
  *   snapshot_received_bytes: number?, snapshot_total_bytes: number?, latency_counts: number[],
- *   damaged: boolean?, too_old: boolean?, waits_at_removed_variant: boolean?,
- *   labels: Record<string, string>, missing_disk_bytes: number?,
- *   outvoted: boolean?, in_minority: boolean?, outnumbered: boolean?, age_ms: number? }} Member
+ *   labels: Record<string, string>, age_ms: number? }} Member
  * @typedef {{ id: string, cluster: string?, leader: string?, missing_leader: string?, term: number, applied: number,
- *   warnings: string[], warning_details: { kind: string, urgency: string, text: string }[],
+ *   warning_details: Warning[],
  *   snapshot: number, log_bytes: number?, snapshot_bytes: number?, free_bytes: number?,
  *   subscriber_count: number, subscribers: { name: string?, position: number, lag: number }[],
  *   cluster_name: string?, database_bytes: number?, versions: { machine: number, waits_for_program: boolean },
- *   replicas_differ: boolean?, is_checkpoint: boolean?, log_age_ms: number?, age_ms: number? }} NodeReport
+ *   is_checkpoint: boolean?, log_age_ms: number?, age_ms: number? }} NodeReport
  * @typedef {{ sequence: number, time_ms: number, kind: string, node: string, term: number, cause: string,
  *   duration_ms: number? }} HistoryEvent
  * @typedef {{ verdict: string, reason: string, time_ms: number, node: NodeReport, commit: number, members: Member[],
  *   tolerance: { voters: number, healthy: number, needed: number, can_fail: number }, latency_limits_ms: number[],
  *   history: HistoryEvent[], comparison: { verdict: string, summary: string }?,
- *   comparison_age_ms: number?, permissions?: string[] }} ClusterReport
+ *   comparison_age_ms: number?, severity?: string, secrets?: string | null, permissions?: string[] }} ClusterReport
  * @typedef {{ status: number, code: string, title: string, detail: string, effect: string }} Problem
  * @typedef {Error & { status?: number, problem?: Problem }} RequestError
  * @typedef {Record<string, string | number>} Attributes
@@ -37,6 +37,8 @@ const TOKEN_KEY = `token ${BASE_URL}`;
 const REQUEST_TIMEOUT_MS = 70_000;
 /** Values that are older than this are shown with their age. */
 const OLD_MS = 3000;
+/** The color of each severity. @type {Record<string, string | undefined>} */
+const TONES = { ok: "good", warning: "warn", critical: "bad" };
 
 /** @type {((report: ClusterReport) => void)[]} */
 const reportCallbacks = [];

@@ -43,12 +43,37 @@ function showAdvice(details, shortfall) {
   show("advice-details", sentence(details));
 }
 
+/**
+ * Shows the warnings of all members. Members with the same warning share a line.
+ * @param {ClusterReport} report
+ */
+function showWarnings({ node, members }) {
+  const others = members.filter(member => member.id !== node.id);
+  const warnings = [{ id: node.id, warnings: node.warning_details }, ...others]
+    .sort((a, b) => a.id.localeCompare(b.id, "en", { numeric: true }))
+    .flatMap(({ id, warnings }) => (warnings ?? []).map(warning => ({ id, ...warning })));
+  const nameNodes = (/** @type {{ id: string }[]} */ all) => `node${all.length > 1 ? "s" : ""} ${all.map(it => it.id).join(", ")}`;
+
+  const lines = [];
+  for (const text of new Set(warnings.map(it => it.text))) {
+    const same = warnings.filter(it => it.text === text), [{ kind, urgency }] = same;
+    lines.push(element("li", {}, element("strong", {}, `${kind} on ${nameNodes(same)} (urgency: ${urgency}) `), sentence(text)));
+  }
+
+  const unknown = others.filter(member => !member.warnings && member.state !== "unreachable");
+  if (unknown.length > 0) {
+    lines.push(element("li", {}, `The warnings of ${nameNodes(unknown)} are unknown. A node shows them on its own page.`));
+  }
+  show("warnings", ...lines);
+}
+
 /** @param {ClusterReport} report */
 function showReport(report) {
-  const { node, tolerance, members, comparison } = report;
-  const isHealthy = tolerance.can_fail > 0 && !node.replicas_differ && members.every(it => toneOf(it) === "good");
-  const works = tolerance.voters > 0 && tolerance.healthy >= tolerance.needed && !/ has failed/.test(report.verdict);
-  showVerdict(report.verdict, !works ? "bad" : isHealthy && node.leader ? "good" : "warn", report.reason);
+  const { node, tolerance, comparison } = report;
+  // An older release has no severity, and does not know the warnings of the other members.
+  const severity = report.severity ?? (tolerance.healthy < tolerance.needed ? "critical" : "warning");
+  showVerdict(report.verdict, TONES[severity] ?? "warn", report.reason);
+  show("secrets", report.secrets ? `Secret: ${report.secrets}` : "");
   const tone = comparison?.verdict === "equal" ? "muted" : "warn";
   const age = report.comparison_age_ms === null ? "" : `, ${formatAge(report.comparison_age_ms)} ago`;
   show("comparison", comparison ? span(tone, `Last comparison${age}: ${comparison.summary}`) : "");
@@ -56,12 +81,10 @@ function showReport(report) {
   const name = `${node.cluster_name ?? "cluster"} `;
   show("cluster", ...node.cluster ? [name, span("mono", node.cluster.slice(0, 8))] : []);
   // An ordinary election ends before anyone could read the advice.
-  showAdvice(works ? null : node.missing_leader, tolerance.needed - tolerance.healthy);
-  show("warnings", ...node.warning_details.map(({ kind, urgency, text }) =>
-    element("li", {}, element("strong", {}, `${kind} on node ${node.id} (urgency: ${urgency}) `), sentence(text))));
+  showAdvice(severity === "critical" ? node.missing_leader : null, tolerance.needed - tolerance.healthy);
   document.body.className = "live";
   byId("login").hidden = true;
-  for (const showPart of [showVoters, showDiagram, showTimeline, showStorage]) showPart(report);
+  for (const showPart of [showWarnings, showVoters, showDiagram, showTimeline, showStorage]) showPart(report);
   showMembers(report, report.permissions?.includes("admin") ?? false);
 }
 

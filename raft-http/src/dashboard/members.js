@@ -1,6 +1,8 @@
 // The voters against the majority, the diagram and the table of members.
 //
-// Invariant: the place of a member depends only on the list of members, not on who leads or who is healthy.
+// Invariants:
+// - The place of a member depends only on the list of members, not on who leads or who is healthy.
+// - The node decides the condition of a member. The page only shows it.
 
 /** With more members, the diagram has no labels on its lines, and the learners form an outer ring. */
 const MAX_LABELLED_MEMBERS = 7;
@@ -12,9 +14,19 @@ function showVoters({ tolerance: { voters, healthy, needed } }) {
   show("majority", voters ? `${healthy} of ${voters} voters healthy · ${needed} needed` : "");
 }
 
+/**
+ * Behind a load balancer, the report can come from an older release, which has only the plain state.
+ * @param {Member} member
+ * @returns {Condition}
+ */
+function conditionOf({ condition, state, reason }) {
+  const severity = state === "healthy" ? "ok" : state === "unreachable" ? "critical" : "warning";
+  return condition ?? { severity, label: state.replaceAll("_", " "), text: reason ?? "" };
+}
+
 /** @param {Member} member */
-function toneOf({ state, damaged, outvoted, in_minority: differs }) {
-  return state === "healthy" && !damaged && !outvoted && !differs ? "good" : state === "unreachable" ? "bad" : "warn";
+function toneOf(member) {
+  return TONES[conditionOf(member).severity] ?? "warn";
 }
 
 /** @param {Member} member */
@@ -73,27 +85,6 @@ function showDiagram({ members, node }) {
 }
 
 /**
- * @param {Member} member
- * @param {ClusterReport} report
- */
-function describeState(member, report) {
-  const percent = snapshotPercent(member);
-  if (member.waits_at_removed_variant && member.state !== "unreachable") return "Needs a rebuild";
-  if (member.too_old && member.state !== "unreachable") return "Program too old";
-  if (member.missing_disk_bytes && !["healthy", "unreachable"].includes(member.state)) return "Needs disk space";
-  if (member.outvoted && member.state === "unreachable") return member.damaged ? "Stopped, damaged" : "Stopped, outvoted";
-  if (member.outvoted) return member.damaged ? "Damaged data" : "Outvoted";
-  if (member.outnumbered) return "Refuses requests";
-  if (member.in_minority && !["unreachable", "snapshot"].includes(member.state)) return "State differs";
-  switch (member.state) {
-    case "healthy": return member.damaged ? "Damaged data" : report.node.leader ? "Healthy" : "Reachable";
-    case "unreachable": return `Unreachable ${member.unreachable_ms === null ? "" : formatAge(member.unreachable_ms)}`;
-    case "snapshot": return percent === null ? "Snapshot" : `Snapshot ${percent}%`;
-    default: return capitalize(member.state.replaceAll("_", " "));
-  }
-}
-
-/**
  * @param {ClusterReport} report
  * @param {boolean} hasActions
  */
@@ -103,6 +94,7 @@ function showMembers(report, hasActions) {
   show("committed", `${version}term ${term} · committed up to ${formatCount(report.commit)}`);
   show("member-rows", ...report.members.map(member => {
     const { id, role } = member, tone = toneOf(member), age = member.age_ms ?? 0;
+    const { label, text } = conditionOf(member);
     const isOld = age > OLD_MS && member.disk_sync_ms !== null;
     const button = { class: "more", "aria-label": `Actions for node ${id}`, "aria-haspopup": "dialog" };
     const labels = Object.entries(member.labels).filter(([name]) => name !== "url").map(it => it.join("=")).join(" ");
@@ -112,7 +104,7 @@ function showMembers(report, hasActions) {
       element("th", { scope: "row" },
         span("who", span(`id ${classesOf(member)}`, id), address)),
       cell(role === "leader" ? "accent" : "", capitalize(role)),
-      cell("", element("span", { class: `tag ${tone}`, title: member.reason ?? "" }, describeState(member, report))),
+      cell("", element("span", { class: `tag ${tone}`, title: text }, capitalize(label))),
       cell("right", lagBar(member.lag, tone === "good" ? "" : tone)),
       cell("right wide", formatDuration(tone === "bad" || role === "leader" ? null : member.round_trip_ms)),
       cell(isOld ? "right wide muted" : "right wide",

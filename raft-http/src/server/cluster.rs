@@ -10,9 +10,10 @@ use std::time::{Duration, SystemTime};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::{Stream, stream};
-use raft_actor::comparison::Verdict;
 use raft_actor::members::{MemberRole, Role};
-use raft_actor::monitoring::{HealthWarning, HistoryEvent, MemberReport, Phase, UnhealthyReason};
+use raft_actor::monitoring::{
+    HealthWarning, HistoryEvent, MemberCondition, MemberReport, MemberWarning, UnhealthyReason,
+};
 use raft_actor::{ClusterReport, NodeId};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use utoipa_axum::routes;
@@ -22,6 +23,7 @@ use super::node::{Node, Shared};
 use super::request::wants_events;
 use super::response::Reply;
 use super::routes::Routes;
+use super::verdict::Verdict;
 use super::{compare, events};
 use crate::wire::{self, Code, MemberState, Problem};
 
@@ -31,8 +33,6 @@ const STREAM_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_STREAM_INTERVAL: Duration = Duration::from_millis(50);
 /// A node waits 400 ms for its peers, so its thread is stuck if a report takes this long.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The reason for a verdict describes at most this many members.
-const MAX_NAMED_MEMBERS: usize = 5;
 const MAX_SUBSCRIBERS: usize = 32;
 
 pub(super) fn routes() -> Routes {
@@ -130,11 +130,10 @@ fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
     let status = &report.status;
     let versions = &report.versions;
     let resources = report.resources.clone().unwrap_or_default();
-    let warnings = resources.warnings.iter().map(|it| wire::WarningDetails {
-        kind: it.kind().to_owned(),
-        urgency: it.urgency().as_str().to_owned(),
-        text: it.to_string(),
-    });
+    let warnings = resources
+        .warnings
+        .iter()
+        .map(|it| warning_details(&it.into()));
 
     let subscribers = resources
         .subscribers
@@ -214,7 +213,7 @@ async fn cluster_report(node: &Node) -> Result<wire::ClusterReport, Problem> {
         .iter()
         .map(|member| member_report(member, report))
         .collect();
-    let (verdict, reason) = verdict(report, &members);
+    let verdict = Verdict::of(report);
 
     let own = report.members.iter().find(|it| it.id == report.status.id);
     let latency_limits_ms = match own.and_then(|own| own.details.as_ref()) {
@@ -233,8 +232,10 @@ async fn cluster_report(node: &Node) -> Result<wire::ClusterReport, Problem> {
 
     Ok(wire::ClusterReport {
         permissions: None,
-        verdict,
-        reason,
+        verdict: verdict.text,
+        reason: verdict.reason,
+        severity: Some(verdict.severity.as_str().to_owned()),
+        secrets: wire::describe_secrets(&members),
         time_ms: unix_ms(report.time),
         node: node_report(node, report),
         commit: report.commit.0,
@@ -284,19 +285,15 @@ fn member_report(member: &MemberReport, report: &ClusterReport) -> wire::MemberR
             ) => MemberState::CatchingUp,
             Some(_) => MemberState::Unreachable,
         },
-        reason: member.unhealthy.as_ref().map(|reason| match reason {
-            UnhealthyReason::Outvoted => {
-                let cause = if member.has_damaged_database {
-                    "damaged"
-                } else if !member.is_outvoted {
-                    "in the minority"
-                } else {
-                    "outvoted"
-                };
-                format!("{cause}: it serves again after a decision with `raftctl compare --trust`")
-            }
-            reason => reason.to_string(),
-        }),
+        reason: member
+            .unhealthy
+            .is_some()
+            .then(|| member.condition.to_string()),
+        condition: Some(member_condition(&member.condition)),
+        warnings: member
+            .warnings
+            .as_ref()
+            .map(|all| all.iter().map(warning_details).collect()),
         damaged: Some(member.is_damaged),
         database_damaged: Some(member.has_damaged_database),
         too_old: Some(member.is_too_old),
@@ -325,12 +322,35 @@ fn member_report(member: &MemberReport, report: &ClusterReport) -> wire::MemberR
     }
 }
 
+fn member_condition(condition: &MemberCondition) -> wire::MemberCondition {
+    wire::MemberCondition {
+        kind: variant_name(condition.kind),
+        severity: condition.severity.as_str().to_owned(),
+        label: condition.label.clone(),
+        text: condition.text.clone(),
+        remedy: condition.remedy.clone(),
+    }
+}
+
+fn warning_details(warning: &MemberWarning) -> wire::WarningDetails {
+    wire::WarningDetails {
+        kind: warning.kind.clone(),
+        urgency: warning.urgency.as_str().to_owned(),
+        text: warning.text.clone(),
+    }
+}
+
+/// Returns the name with which a variant without fields is serialized.
+fn variant_name(variant: impl serde::Serialize) -> String {
+    let name = serde_json::to_value(variant).unwrap_or_default();
+    name.as_str().unwrap_or_default().to_owned()
+}
+
 fn history_event(event: &HistoryEvent) -> wire::HistoryEvent {
-    let kind = serde_json::to_value(event.kind).unwrap_or_default();
     wire::HistoryEvent {
         sequence: event.sequence,
         time_ms: unix_ms(event.time),
-        kind: kind.as_str().unwrap_or_default().to_owned(),
+        kind: variant_name(event.kind),
         node: event.node.to_string(),
         term: event.term.0,
         cause: event.cause.clone(),
@@ -351,110 +371,6 @@ pub(super) fn replicas_differ(report: &ClusterReport) -> bool {
     })
 }
 
-/// Returns the verdict and its reason.
-fn verdict(report: &ClusterReport, members: &[wire::MemberReport]) -> (String, String) {
-    let status = &report.status;
-    let voters = report.tolerance.voters;
-    let needed = report.needed_voters;
-    let reachable = members
-        .iter()
-        .filter(|member| member.votes && member.state != MemberState::Unreachable)
-        .count();
-
-    let verdict = match (&status.phase, status.leader) {
-        (Phase::Failed(why), _) => {
-            return (
-                format!("Node {} has failed.", status.id),
-                format!("Cause: {why}."),
-            );
-        }
-        (Phase::Forming { .. }, _) => "The cluster waits for all its nodes to start.".to_owned(),
-        _ if voters == 0 => {
-            let reason = "It is joining the cluster or shutting down.".to_owned();
-            return (format!("Node {} knows no members.", status.id), reason);
-        }
-        _ if report.members.iter().any(|it| it.is_outnumbered) => {
-            let verdict = format!("Node {} refuses requests.", status.id);
-            return (
-                verdict,
-                format!(
-                    "Cause: {}. Its log says what to do.",
-                    UnhealthyReason::Outnumbered
-                ),
-            );
-        }
-        _ if reachable < needed => format!(
-            "No majority: node {} reaches {reachable} of {voters} voters, and {needed} are needed.",
-            status.id
-        ),
-        (_, None) => "No leader. An election is in progress.".to_owned(),
-        (_, Some(leader)) => match report.tolerance.now {
-            0 => format!("Node {leader} leads. The cluster stops if a voter fails."),
-            1 => format!("Node {leader} leads. One more voter can fail."),
-            more => format!("Node {leader} leads. {more} more voters can fail."),
-        },
-    };
-
-    let mut problems: Vec<_> = members.iter().filter_map(describe_problem).collect();
-    if problems.len() > MAX_NAMED_MEMBERS {
-        let more = problems.split_off(MAX_NAMED_MEMBERS - 1).len();
-        problems.push(format!("{more} more members are not healthy."));
-    }
-
-    if replicas_differ(report) {
-        let is_tie = report
-            .comparison
-            .as_ref()
-            .is_some_and(|it| it.verdict == Verdict::Tie);
-        let tie = if is_tie {
-            ", and no majority agrees"
-        } else {
-            ""
-        };
-        problems.insert(0, format!("The replicas differ{tie}."));
-    }
-
-    let reason = if !problems.is_empty() {
-        problems.join(" ")
-    } else if voters == 1 {
-        "There is only one voter.".to_owned()
-    } else {
-        format!("All {voters} voters are healthy, and {needed} are needed.")
-    };
-    (verdict, reason)
-}
-
-fn describe_problem(member: &wire::MemberReport) -> Option<String> {
-    let seconds = member.unreachable_ms.unwrap_or(0) / 1000;
-    let missing_mib = member.missing_disk_bytes.unwrap_or(0).div_ceil(1 << 20);
-
-    let problem = match member.state {
-        MemberState::Unreachable if member.outvoted == Some(true) => {
-            "has stopped, and its state differs from the others': start it again, and run `raftctl compare`"
-        }
-        MemberState::Unreachable => &format!("has been unreachable for {seconds} s"),
-        _ if member.outvoted == Some(true) && missing_mib == 0 => match member.damaged {
-            Some(true) => "has damaged data, and does not serve",
-            _ => "is outvoted, and does not serve: run `raftctl compare`",
-        },
-        _ if member.waits_at_removed_variant == Some(true) && missing_mib == 0 => {
-            "waits at a command that the program no longer has: run `raftctl compare --trust NODE` with the leader"
-        }
-        _ if member.too_old == Some(true) => {
-            "runs a program that is too old for the cluster: start the newer one"
-        }
-        _ if missing_mib > 0 => {
-            &format!("lacks disk space for a snapshot: free {missing_mib} MiB more on its disk")
-        }
-        MemberState::Snapshot => "is receiving a snapshot",
-        _ if member.damaged == Some(true) => "has damaged data",
-        _ if member.in_minority == Some(true) => "is in the minority: run `raftctl compare`",
-        MemberState::CatchingUp => "is catching up",
-        _ => return None,
-    };
-    Some(format!("Node {} {problem}.", member.id))
-}
-
 /// Converts to milliseconds with three decimals.
 fn ms(duration: Duration) -> f64 {
     duration.as_micros() as f64 / 1000.0
@@ -467,26 +383,4 @@ fn whole_ms(duration: Duration) -> u64 {
 fn unix_ms(time: SystemTime) -> u64 {
     time.duration_since(SystemTime::UNIX_EPOCH)
         .map_or(0, whole_ms)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lack_of_space_is_named_before_a_rebuild_that_needs_it() {
-        for (cause, missing_bytes, advice) in [
-            ("waits_at_removed_variant", 0, "raftctl compare --trust"),
-            ("waits_at_removed_variant", 1, "free 1 MiB"),
-            ("outvoted", 0, "raftctl compare"),
-            ("outvoted", 1, "free 1 MiB"),
-        ] {
-            let member = serde_json::json!({
-                "id": "1", "address": "", "role": "follower", "votes": true, "priority": 0, "state": "healthy",
-                "latency_counts": [], "missing_disk_bytes": missing_bytes, cause: true,
-            });
-            let problem = describe_problem(&serde_json::from_value(member).unwrap()).unwrap();
-            assert!(problem.contains(advice), "{problem}");
-        }
-    }
 }

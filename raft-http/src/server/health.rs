@@ -107,6 +107,7 @@ fn stops_applying(warning: &HealthWarning) -> bool {
     matches!(
         warning,
         HealthWarning::DatabaseLocked { .. }
+            | HealthWarning::StateMachineStuck { .. }
             | HealthWarning::ProgramTooOld { .. }
             | HealthWarning::Outvoted { .. }
             | HealthWarning::ReplicasDiffer {

@@ -46,6 +46,7 @@ mod stderr;
 mod strict;
 mod tls;
 mod tokens;
+mod verdict;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -121,8 +121,14 @@ wire_types! {
     pub struct ClusterReport {
         /// The leader and the failure tolerance as text, such as "Node 1 leads. One more voter can fail."
         pub verdict: String,
-        /// The reason for the verdict. It names the members that are not healthy.
+        /// The reason for the verdict. It has the conditions of the members that are not healthy, and names those with
+        /// a warning.
         pub reason: String,
+        /// `critical` if the cluster or this node cannot serve. `ok` if a voter can fail, and all members are healthy and
+        /// known to have no warning. Otherwise `warning`.
+        pub severity: Option<String>,
+        /// Which cluster secrets the members have loaded, such as "1a2b3c4d on all nodes".
+        pub secrets: Option<String>,
         /// When the report was made.
         pub time_ms: u64,
         /// The node that has made the report. It has the cluster id, the leader, the term and the versions.
@@ -173,8 +179,13 @@ wire_types! {
         pub priority: u32,
         /// Whether the member is healthy.
         pub state: MemberState,
-        /// Why the member is not healthy.
+        /// Why the member is not healthy: the text and the remedy of its condition.
         pub reason: Option<String>,
+        /// How the member is and what to do, in words. Show this instead of interpreting the flags below.
+        pub condition: Option<MemberCondition>,
+        /// The member's warnings. They are `null` if the member has not answered in the last two seconds, or its release
+        /// does not report them.
+        pub warnings: Option<Vec<WarningDetails>>,
         /// Whether the member's log, snapshot or database has damage that is not repaired. The member's `warnings`
         /// say what to do.
         pub damaged: Option<bool>,
@@ -197,7 +208,7 @@ wire_types! {
         /// The labels that the member publishes.
         #[serde(default)]
         pub labels: BTreeMap<String, String>,
-        /// How long the member has been unreachable.
+        /// How long the member has been unreachable. A connection that has brought it no progress does not end that time.
         pub unreachable_ms: Option<u64>,
         /// The number of entries by which the member is behind.
         pub lag: Option<u64>,
@@ -227,6 +238,23 @@ wire_types! {
         pub latency_counts: Vec<u64>,
         /// The age of the fields from `url` on.
         pub age_ms: Option<u64>,
+    }
+
+    /// The condition of a member. If the member has several problems, this is the one to solve first. The texts are for
+    /// people, and can change.
+    pub struct MemberCondition {
+        /// `healthy`, `unreachable`, `other_secret`, `certificate_refused`, `other_user`, `incompatible_release`,
+        /// `outnumbered`, `outvoted`, `in_minority`, `in_doubt`, `damaged`, `needs_rebuild`, `program_too_old`,
+        /// `needs_disk_space`, `snapshot`, `converting`, `stuck`, `no_progress` or `catching_up`.
+        pub kind: String,
+        /// `critical` if the member cannot be reached, `ok` if it is healthy and has no known warning, or else `warning`.
+        pub severity: String,
+        /// A few words for a table, such as "unreachable for 5 s".
+        pub label: String,
+        /// What is the case, such as "Node 3 is outvoted, and does not serve".
+        pub text: String,
+        /// What to do, unless nothing is needed or the text includes it.
+        pub remedy: Option<String>,
     }
 
     /// Something that has happened in the cluster.

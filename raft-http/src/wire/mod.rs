@@ -27,6 +27,7 @@ mod log;
 mod problem;
 #[cfg(any(feature = "server", feature = "client"))]
 mod queries;
+mod secrets;
 mod sql;
 mod values;
 
@@ -38,5 +39,7 @@ pub use log::*;
 pub use problem::*;
 #[cfg(any(feature = "server", feature = "client"))]
 pub(crate) use queries::*;
+#[doc(hidden)]
+pub use secrets::describe_secrets;
 pub use sql::*;
 pub use values::*;

@@ -104,6 +104,7 @@ async fn it_refuses_writes_and_linearizable_reads_until_the_others_join_it() {
         async || restored.health().await.unwrap().why == Some(NotReady::Outnumbered);
     test_support::asynchronous::wait_until("the reason", is_outnumbered).await;
     let report = restored.local_report().await.unwrap();
+    assert_eq!(report.members[0].condition.label, "refuses requests");
     assert_eq!(
         report.members[0].unhealthy,
         Some(UnhealthyReason::Outnumbered)

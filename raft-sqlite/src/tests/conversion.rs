@@ -103,7 +103,10 @@ async fn large_databases_are_converted_one_at_a_time_and_never_by_the_leader() {
 
         if let Some(&id) = copying.first() {
             let health = nodes[id as usize - 1].raft().health().await.unwrap();
+            let report = nodes[id as usize - 1].raft().local_report().await.unwrap();
             if is_copying(&id) && health.leader.is_some() {
+                let condition = &report.members[id as usize - 1].condition;
+                assert_eq!(condition.label, "adding checksums");
                 assert_eq!(health.why, Some(NotReady::Converting));
                 assert_ne!(health.leader, Some(NodeId(id)));
                 seen.insert(id);

@@ -114,7 +114,7 @@ pub(crate) enum ClusterCommand {
     /// differ, 4 if there is no leader or no healthy majority or the URLs belong to different clusters, and 1 if no node
     /// answers within 5 s.
     Status {
-        /// Also exit with 3 if a listed node has a warning that is at least this urgent, or does not answer.
+        /// Also exit with 3 if a member has a warning that is at least this urgent, or a listed node does not answer.
         #[arg(long, value_name = "URGENCY")]
         fail_on: Option<Urgency>,
     },

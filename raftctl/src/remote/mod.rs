@@ -14,6 +14,7 @@ mod shorten;
 mod sql;
 mod status;
 mod upgrade;
+mod warnings;
 
 use std::path::PathBuf;
 use std::slice;
@@ -43,6 +44,7 @@ pub(crate) enum Task {
     Snapshot,
     ShortenLog { yes: bool },
     Backup { file: PathBuf, stale: bool },
+    WaitForSecret { file: PathBuf, timeout: Duration },
 }
 
 /// A request that has failed, or could not be made.
@@ -131,6 +133,9 @@ pub(crate) fn run(args: &NodeArgs, task: Task, out: &mut Out) -> anyhow::Result<
                 .map(|_| Exit::Good),
             Task::ShortenLog { yes } => shorten::run(&nodes, yes, out).await,
             Task::Backup { file, stale } => backup::backup(&nodes, &file, stale, out).await,
+            Task::WaitForSecret { file, timeout } => {
+                secrets::wait_for(&nodes, &file, timeout, out).await
+            }
         }
     });
 

@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use raft_http::wire::{ClusterReport, Code, NodeReport};
+use raft_http::wire::{ClusterReport, Code, MemberReport, NodeReport};
 use raft_http::{Client, ClientError, Method};
 use tokio::time::{Instant, timeout_at};
 
@@ -28,14 +28,34 @@ type Answers<'a, T> = Vec<(&'a Client, T)>;
 pub(super) struct Cluster<'a>(pub(super) Answers<'a, ClusterReport>);
 
 impl Cluster<'_> {
-    /// Returns the report of the first node that knows the latest leader.
+    /// Returns the report of the first node that knows the latest leader. It prefers a release that reports conditions.
     pub(super) fn report(&self) -> &ClusterReport {
-        let rank = |node: &NodeReport| (node.leader.is_some(), node.cluster.is_some(), node.term);
+        let rank = |ClusterReport { node, severity, .. }: &ClusterReport| {
+            (
+                node.leader.is_some(),
+                node.cluster.is_some(),
+                node.term,
+                severity.is_some(),
+            )
+        };
         self.0
             .iter()
             .map(|(_, report)| report)
-            .min_by_key(|report| Reverse(rank(&report.node)))
+            .min_by_key(|report| Reverse(rank(report)))
             .unwrap_or(&self.0[0].1)
+    }
+
+    /// Returns the members, each as it describes itself if it is listed. The other nodes may be unable to reach it.
+    pub(super) fn own_member_reports(&self) -> Vec<MemberReport> {
+        let own_report = |id: &str| {
+            let (_, report) = self.0.iter().find(|(_, report)| report.node.id == id)?;
+            report.members.iter().find(|member| member.id == id)
+        };
+
+        let members = self.report().members.iter();
+        members
+            .map(|member| own_report(&member.id).unwrap_or(member).clone())
+            .collect()
     }
 
     pub(super) fn urls(&self) -> Vec<&str> {
@@ -121,7 +141,7 @@ impl<'a> Candidates<'a> {
             nodes.iter().map(Client::url).partition(|url| is_known(url));
         if !known.is_empty() && !unknown.is_empty() {
             eprintln!(
-                "raftctl: ignoring {}, which does not answer or is in no cluster",
+                "raftctl: ignoring {}, which does not answer, refuses the request, or is in no cluster",
                 unknown.join(",")
             );
         }

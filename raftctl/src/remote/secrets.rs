@@ -1,91 +1,55 @@
-//! Describes which cluster secrets the members have loaded.
+//! `secret --wait-for`: waits until all members have loaded a file of secrets.
+//!
+//! Invariant: the command succeeds only if every member reports exactly the file's secrets, in the file's order. So it
+//! tells each step of a replacement from the one before.
 
-use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{Duration, Instant};
 
-use raft_http::wire::{MemberReport, MemberState};
+use raft_http::Client;
+use raft_http::wire::{MemberReport, MemberState, describe_secrets};
+use raft_net::ClusterSecret;
+use serde_json::json;
 
-const CONFLICT: &str = "but not all nodes accept each other's secrets, so new connections fail: restart no node, and \
-                        correct the files";
+use super::nodes;
+use super::{Failure, printable};
+use crate::out::{Exit, Out};
 
-/// The id of a member, and its fingerprints if they are known.
-type Member<'a> = (&'a str, &'a [String]);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Returns nothing if no member has a secret.
-pub(super) fn describe_secrets(members: &[MemberReport]) -> Vec<String> {
-    if members.iter().all(|it| it.secret_fingerprints.is_empty()) {
-        return Vec::new();
-    }
-
-    let members = members.iter().map(|member| match member.state {
-        // The last answer of an unreachable member says nothing about its file.
-        MemberState::Unreachable => (member.id.as_str(), &[][..]),
-        _ => (member.id.as_str(), &member.secret_fingerprints[..]),
-    });
-    describe(&members.collect::<Vec<_>>())
-}
-
-fn describe(members: &[Member<'_>]) -> Vec<String> {
-    let mut groups = BTreeMap::<_, Vec<_>>::new();
-    for &(id, fingerprints) in members {
-        let secrets = match fingerprints {
-            [] => "unknown".to_owned(),
-            [only] => only.clone(),
-            [first, second, ..] => format!("{first} (also accepts {second})"),
-        };
-        groups.entry(secrets).or_default().push(id);
-    }
-
-    let describe_group = |(secrets, ids): (String, Vec<&str>)| match ids[..] {
-        _ if ids.len() == members.len() => format!("{secrets} on all nodes"),
-        [id] => format!("{secrets} on node {id}"),
-        _ => format!("{secrets} on nodes {}", ids.join(" and ")),
+pub(super) async fn wait_for(
+    nodes: &[Client],
+    file: &Path,
+    timeout: Duration,
+    out: &mut Out,
+) -> anyhow::Result<Exit> {
+    let wanted = ClusterSecret::File(file.to_owned()).fingerprints()?;
+    let has_loaded = |member: &MemberReport| {
+        member.state != MemberState::Unreachable && member.secret_fingerprints == wanted
     };
-    let mut parts: Vec<_> = groups.into_iter().map(describe_group).collect();
-    if !accept_each_other(members) {
-        parts.push(CONFLICT.to_owned());
-    }
-    parts
-}
+    let started = Instant::now();
 
-fn accept_each_other(members: &[Member<'_>]) -> bool {
-    let mut presented = members.iter().filter_map(|(_, secrets)| secrets.first());
-    presented.all(|secret| {
-        members
-            .iter()
-            .all(|(_, accepted)| accepted.is_empty() || accepted.contains(secret))
-    })
-}
+    loop {
+        let clusters = nodes::clusters(nodes).await?;
+        nodes::check_same(&clusters)?;
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+        let members = clusters[0].own_member_reports();
+        let secrets = describe_secrets(&members);
+        let secrets = secrets.unwrap_or("no member is known to have a secret".to_owned());
+        if !members.is_empty() && members.iter().all(has_loaded) {
+            out.json(|| json!({ "fingerprints": wanted }))?;
+            out.line(printable(&format!("Secret: {secrets}")))?;
+            return Ok(Exit::Good);
+        }
 
-    /// Each letter stands for a fingerprint.
-    fn line(nodes: [&str; 3]) -> String {
-        let fingerprints = nodes.map(|it| it.chars().map(String::from).collect::<Vec<_>>());
-        let members: Vec<_> = ["1", "2", "3"]
-            .into_iter()
-            .zip(fingerprints.iter().map(Vec::as_slice))
-            .collect();
-        describe(&members).join(", ")
-    }
-
-    #[test]
-    fn nodes_with_the_same_secrets_are_named_together() {
-        assert_eq!(line(["a", "a", "a"]), "a on all nodes");
-        assert_eq!(
-            line(["a", "", "a"]),
-            "a on nodes 1 and 3, unknown on node 2"
-        );
-        assert_eq!(
-            line(["ab", "ab", "ba"]),
-            "a (also accepts b) on nodes 1 and 2, b (also accepts a) on node 3"
-        );
-    }
-
-    #[test]
-    fn a_step_that_came_too_early_is_reported() {
-        assert!(line(["a", "ba", "ab"]).ends_with(CONFLICT));
-        assert!(!line(["a", "ab", "ab"]).contains(CONFLICT));
+        if started.elapsed() >= timeout {
+            let message = format!(
+                "not all members have loaded {}, which has {}, so do not continue: {secrets}",
+                file.display(),
+                wanted.join(" and then ")
+            );
+            return Err(Failure::new(Exit::Bad, message).into());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,18 +1,17 @@
 //! `status`, `members` and `watch`: the report of a cluster, with the verdict first.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::{IsTerminal as _, stdout};
 use std::time::{Duration, UNIX_EPOCH};
 
-use clap::ValueEnum as _;
 use raft_http::Client;
-use raft_http::wire::{ClusterReport, MemberReport, MemberState, WarningDetails};
+use raft_http::wire::{MemberReport, MemberState, describe_secrets};
 use serde_json::{Value, json};
 
 use super::args::Urgency;
 use super::nodes::{self, Cluster};
 use super::printable;
-use super::secrets::describe_secrets;
+use super::warnings::{Warnings, describe_missing_leaders};
 use crate::out::{Exit, Out};
 use crate::text::{self, duration, table};
 
@@ -37,20 +36,20 @@ pub(super) async fn status(
         return Ok(Exit::Unavailable);
     };
     let report = cluster.report();
-    let is_healthy = |it: &MemberReport| {
-        it.state == MemberState::Healthy && it.damaged != Some(true) && it.outvoted != Some(true)
+    let is_healthy = |it: &MemberReport| match &it.condition {
+        Some(condition) => condition.kind == "healthy",
+        None => {
+            it.state == MemberState::Healthy
+                && it.damaged != Some(true)
+                && it.outvoted != Some(true)
+        }
     };
     let differs = cluster
         .0
         .iter()
         .any(|(_, it)| it.node.replicas_differ == Some(true));
 
-    let has_warning = fail_on.is_some_and(|threshold| {
-        warnings(cluster).iter().any(|(warning, _)| {
-            let urgency = Urgency::from_str(&warning.urgency, false).unwrap_or(Urgency::Now);
-            urgency <= threshold
-        })
-    });
+    let has_warning = fail_on.is_some_and(|threshold| Warnings::of(cluster).reach(threshold));
 
     let unasked = if fail_on.is_some() {
         nodes
@@ -61,9 +60,7 @@ pub(super) async fn status(
         None
     };
     if let Some(url) = unasked {
-        eprintln!(
-            "raftctl: the warnings of {url} are unknown, because it does not answer or refuses the request"
-        );
+        eprintln!("raftctl: {url} does not answer, or refuses the request");
     }
 
     let needs_attention = differs || has_warning || unasked.is_some();
@@ -152,7 +149,16 @@ fn watched_state(cluster: &Cluster<'_>) -> Value {
     let members: Vec<_> = report
         .members
         .iter()
-        .map(|member| (&member.id, &member.role, member.state, member.priority))
+        .map(|member| {
+            let kind = member.condition.as_ref().map(|it| &it.kind);
+            (
+                &member.id,
+                &member.role,
+                member.state,
+                kind,
+                member.priority,
+            )
+        })
         .collect();
     let last_event = report
         .history
@@ -164,19 +170,15 @@ fn watched_state(cluster: &Cluster<'_>) -> Value {
         members,
         last_event,
         report.comparison.as_ref().map(|it| &it.verdict),
-        json_warnings(cluster),
-        describe_secrets(&report.members)
+        Warnings::of(cluster).kinds(),
+        describe_secrets(&cluster.own_member_reports())
     ])
 }
 
 /// Returns the status as text and as JSON. The JSON is the report of the first cluster, with additional fields.
 fn describe_all(clusters: &[Cluster<'_>]) -> (String, Value) {
     let mut value = json!(clusters[0].report());
-    value["warnings"] = json_warnings(&clusters[0]);
-    let details = warnings(&clusters[0]).into_iter().map(|(warning, ids)| {
-        json!({ "kind": warning.kind, "urgency": warning.urgency, "text": warning.text, "nodes": ids })
-    });
-    value["warning_details"] = details.collect();
+    Warnings::of(&clusters[0]).add_to(&mut value);
 
     let Err(failure) = nodes::check_same(clusters) else {
         return (describe(&clusters[0]), value);
@@ -193,28 +195,6 @@ fn describe_all(clusters: &[Cluster<'_>]) -> (String, Value) {
     value["error"] = failure.to_string().into();
     value["clusters"] = clusters.iter().map(to_json).collect();
     (text, value)
-}
-
-/// Returns the warnings of the listed nodes in the order of their texts, each with the ids of the nodes that have it.
-fn warnings<'a>(cluster: &'a Cluster<'_>) -> Vec<(&'a WarningDetails, Vec<&'a str>)> {
-    let mut by_text = BTreeMap::new();
-    for (_, ClusterReport { node, .. }) in &cluster.0 {
-        for warning in &node.warning_details {
-            let (_, ids) = by_text
-                .entry(&warning.text)
-                .or_insert((warning, Vec::new()));
-            ids.push(node.id.as_str());
-        }
-    }
-    by_text.into_values().collect()
-}
-
-/// Returns an object that maps the text of each warning to the ids of its nodes.
-fn json_warnings(cluster: &Cluster<'_>) -> Value {
-    warnings(cluster)
-        .into_iter()
-        .map(|(warning, ids)| (warning.text.as_str(), ids))
-        .collect()
 }
 
 /// Describes the versions, the missing variants, the labels, the secrets and the last comparison. For each listed node,
@@ -269,7 +249,8 @@ fn describe_details(cluster: &Cluster<'_>) -> String {
         add(&format!("Labels of node {}", member.id), labels);
     }
 
-    add("Secret", describe_secrets(&report.members));
+    let secrets = describe_secrets(&cluster.own_member_reports());
+    add("Secret", secrets.into_iter().collect());
 
     let sizes = nodes.clone().filter_map(|node| {
         let size = text::size(node.database_bytes?);
@@ -322,21 +303,15 @@ fn describe(cluster: &Cluster<'_>) -> String {
             milliseconds(member.round_trip_ms),
             or_dash(member.applied),
             milliseconds(member.disk_sync_ms),
+            member.address.clone(),
             age,
         ]
     });
 
     let mut lines = vec![printable(&report.verdict), printable(&report.reason)];
-    for (warning, ids) in warnings(cluster) {
-        let plural = if ids.len() == 1 { "" } else { "s" };
-        lines.push(printable(&format!(
-            "Warning from node{plural} {}: {} ({}, urgency: {})",
-            ids.join(", "),
-            warning.text,
-            warning.kind,
-            warning.urgency
-        )));
-    }
+    let warnings = Warnings::of(cluster).lines();
+    let advice = describe_missing_leaders(cluster);
+    lines.extend(warnings.iter().chain(&advice).map(|line| printable(line)));
     lines.retain(|line| !line.is_empty());
 
     let mut parts = vec![
@@ -350,6 +325,7 @@ fn describe(cluster: &Cluster<'_>) -> String {
                 "PING",
                 "APPLIED",
                 "DISK SYNC",
+                "ADDRESS",
                 "",
             ],
             rows,
@@ -393,37 +369,14 @@ fn describe(cluster: &Cluster<'_>) -> String {
     parts.join("\n\n")
 }
 
+/// Returns the label of a member's condition. A node of an older release reports only the plain state.
 fn state(member: &MemberReport) -> String {
-    // `outvoted` is also set for a node that has stopped applying because of damage.
-    let is_damaged = member.database_damaged == Some(true);
-    let cause = if is_damaged { "damaged" } else { "outvoted" };
-
-    match member.state {
-        MemberState::Unreachable if member.outvoted == Some(true) => format!("stopped, {cause}"),
-        _ if member.outvoted == Some(true) => cause.to_owned(),
-        MemberState::Healthy | MemberState::CatchingUp if member.in_minority == Some(true) => {
-            "differs".to_owned()
-        }
-        MemberState::Healthy if member.damaged == Some(true) => "damaged".to_owned(),
-        MemberState::Healthy => "healthy".to_owned(),
-        MemberState::Unreachable => match member.unreachable_ms {
-            Some(time) => format!("unreachable for {}", duration(time)),
-            None => "unreachable".to_owned(),
-        },
-        _ if member.waits_at_removed_variant == Some(true) => "needs a rebuild".to_owned(),
-        _ if member.outnumbered == Some(true) => "refuses requests".to_owned(),
-        _ if member.too_old == Some(true) => "program too old".to_owned(),
-        _ if member.missing_disk_bytes.is_some() => "needs disk space".to_owned(),
-        MemberState::CatchingUp => "catching up".to_owned(),
-        MemberState::Snapshot => {
-            match (member.snapshot_received_bytes, member.snapshot_total_bytes) {
-                (Some(done), Some(total)) => {
-                    format!("snapshot {} of {}", text::size(done), text::size(total))
-                }
-                _ => "receiving a snapshot".to_owned(),
-            }
-        }
-        _ => "not healthy".to_owned(),
+    match &member.condition {
+        Some(condition) => condition.label.clone(),
+        None => json!(member.state)
+            .as_str()
+            .unwrap_or("-")
+            .replace('_', " "),
     }
 }
 

@@ -196,6 +196,9 @@ impl BatchReceiver {
             return None;
         };
         self.last_received = event.index();
+        if self.has_cursor {
+            self.subscription.ending.set_received(self.last_received);
+        }
 
         // Free the batch's memory now, because the application may not ask for another event for a long time.
         if batch.events.len() == 0 {

@@ -249,7 +249,11 @@ impl<P: ApplierPorts> Applier<P> {
             }
 
             end += 1;
-            let settlement = replica.apply(entry, batch)?;
+            self.memory.set_applying_index(Some(entry.id.index));
+            let settlement = replica.apply(entry, batch);
+            self.memory.set_applying_index(None);
+
+            let settlement = settlement?;
             self.digests.push(entry.id.index, replica.ledger.digest());
             if has_callers {
                 settled.push((entry.id, settlement));
@@ -313,10 +317,15 @@ impl<P: ApplierPorts> Applier<P> {
 
         let began = self.ports.now();
         self.memory.direct_reads.publish(None, None);
+        self.memory.set_restoring(true);
         let restored = self
             .replica
             .borrow_mut()
             .restore(self.snapshots.as_ref(), last);
+        // Without this activity, the time of the restore would count for the next command.
+        self.memory.record_activity();
+        self.memory.set_restoring(false);
+
         match restored {
             Ok(()) => {}
             Err(why) if self.replica.borrow().upgrade_stall == Stall::StateNotRestored => {

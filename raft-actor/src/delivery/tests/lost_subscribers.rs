@@ -48,7 +48,9 @@ impl Handler<WarningAfter> for Delivery {
 
         match MEMORY.with(|memory| memory.warnings()).as_slice() {
             [] => None,
-            [HealthWarning::SubscriberGone { index }] => Some(index.0),
+            [HealthWarning::SubscriberGone { index, cursor }] if cursor.as_str() == "printer" => {
+                Some(index.0)
+            }
             other => panic!("{other:?}"),
         }
     }

@@ -12,13 +12,14 @@ use raft_core::NodeId;
 use raft_net::Frame;
 
 use super::history::History;
+use super::replication::Replication;
 use super::summary::{self, Summary};
 use crate::ClusterReport;
 use crate::errors::NodeEnded;
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task};
 use crate::group::report::progress::SnapshotProgress;
-use crate::group::serving::REPORT_INTERVAL;
+use crate::group::serving::{REPORT_INTERVAL, StatusReport};
 use crate::group::view::Peer;
 use crate::message::labels::Labels;
 use crate::message::reply::Reply;
@@ -73,7 +74,9 @@ pub(crate) struct PeerRecord {
     /// The peer's last status in comparisons.
     pub(crate) replica: Option<crate::group::compare::ReplicaStatus>,
     /// When the last progress report arrived on the current connection.
-    pub(crate) progress_at: Option<Instant>,
+    pub(super) progress_at: Option<Instant>,
+    /// The last progress of the peer's log, on any connection.
+    pub(super) replication: Option<Replication>,
     /// When the oldest unanswered request was sent.
     pub(super) asked_at: Option<Instant>,
     /// The last answer, and when it arrived.
@@ -110,6 +113,13 @@ impl Reporter {
             ..Self::default()
         }
     }
+
+    /// Returns how much of a snapshot this node has received, or 0 without a transfer.
+    pub(crate) fn received_snapshot_bytes(&self) -> u64 {
+        self.snapshot_progress
+            .bytes()
+            .map_or(0, |(received, _)| received)
+    }
 }
 
 impl<P: Ports> Group<P> {
@@ -139,6 +149,16 @@ impl<P: Ports> Group<P> {
         }
 
         self.finish_reports();
+    }
+
+    /// Records that a peer has sent a progress report.
+    pub(crate) fn record_progress(&mut self, from: NodeId, report: &StatusReport) {
+        let now = self.view.now.instant;
+        let raft = self.view.life.raft();
+        if let Some(Peer { record, .. }) = self.view.peers.get_mut(&from) {
+            record.progress_at = Some(now);
+            record.replication = Some(Replication::after(record.replication, report, raft, now));
+        }
     }
 
     fn ask_peers(&mut self) {

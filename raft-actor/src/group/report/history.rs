@@ -252,6 +252,7 @@ impl<P: Ports> Group<P> {
         // Two nodes that have become learners no longer send each other progress reports.
         for peer in self.view.peers.values_mut() {
             peer.record.progress_at = None;
+            peer.record.replication = None;
         }
 
         if !old.contains(self.view.id) {

@@ -1,4 +1,4 @@
-//! Builds this node's summary, and combines it with those of the peers.
+//! Combines this node's summary with those of the peers.
 //!
 //! Invariant: the leader's view of the members is used only while it is recent and of the current term. It takes
 //! precedence, because the leader's connections decide what can be committed.
@@ -8,20 +8,22 @@ use std::time::{Duration, Instant, SystemTime};
 
 use raft_core::membership::Configuration;
 use raft_core::quorum::majority;
-use raft_core::{LogIndex, NodeId, Raft};
+use raft_core::{LogIndex, NodeId};
 
-use super::summary::{MemberView, Summary, clean_text};
+use super::condition::{Evidence, condition_of};
+use super::summary::{MemberView, Summary};
 use crate::ClusterReport;
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::group::membership::tolerance::compute_tolerance;
 use crate::ledger::{ApplyProgress, Versions};
-use crate::members::{MemberRole, MemberStatus};
-use crate::message::labels::is_valid_url;
+use crate::members::MemberStatus;
 use crate::metrics::duration_limits;
-use crate::monitoring::{MemberDetails, MemberReport, NodeResources, NodeStatus, UnhealthyReason};
+use crate::monitoring::{
+    MemberCondition, MemberDetails, MemberReport, NodeResources, NodeStatus, UnhealthyReason,
+};
 
-/// An older view of the leader is ignored.
+/// In an older summary, the leader's view of the members and the sender's problems are ignored.
 const MAX_VIEW_AGE: Duration = Duration::from_secs(2);
 
 /// A node's summary, and when it has arrived.
@@ -39,123 +41,6 @@ struct Sources<'a> {
 }
 
 impl<P: Ports> Group<P> {
-    pub(super) fn summary(&mut self) -> Summary {
-        let view = &self.view;
-        let reporter = &mut self.reporter;
-        let metrics = &self.observer.metrics;
-        let url = reporter
-            .labels
-            .as_ref()
-            .and_then(|it| it.get(crate::message::labels::URL));
-        let space = self.view.space.status(self.ports.applied().index);
-
-        Summary {
-            url: url.filter(|url| is_valid_url(url)).cloned(),
-            starts: view.core_config.start,
-            term: view.raft().map(Raft::term).unwrap_or_default(),
-            commit: view.raft().map(Raft::commit).unwrap_or_default(),
-            applied: self.ports.applied().index,
-            serves: view.can_serve(view.id),
-            disk_sync: reporter.disk_sync.update(&metrics.node.write_duration),
-            snapshot_progress: reporter.snapshot_progress.bytes(),
-            latency_counts: metrics.proposal_duration.counts(),
-            events: reporter.history.shared(view.id, view.now.instant),
-            members: self.view_as_leader().unwrap_or_default(),
-            missing_disk_bytes: space.and_then(|(space, _)| space.missing_bytes()),
-            secret_fingerprints: self.ports.local().secret_fingerprints(),
-        }
-    }
-
-    /// Returns how this node sees the members, if it leads and knows their health.
-    fn view_as_leader(&self) -> Option<BTreeMap<NodeId, MemberView>> {
-        let status = self.view.as_leader()?.status();
-        self.view.failure_tolerance_from(&status)?;
-
-        let view = |member: MemberStatus| {
-            let unhealthy = self.view.unhealthy_reason(member.id, &status);
-            let missing = unhealthy
-                .as_ref()
-                .and_then(UnhealthyReason::missing_entries);
-            let lag = match (missing, &member.progress) {
-                (Some(entries), _) => Some(entries),
-                // A new leader does not know the log of a member that has not answered it.
-                (_, Some(it)) if !it.active && it.matched == LogIndex::ZERO => None,
-                (_, Some(it)) => Some(status.last.index.0.saturating_sub(it.matched.0)),
-                (_, None) => Some(0),
-            };
-            (member.id, self.member_view(&member, unhealthy, lag))
-        };
-
-        let members = self
-            .view
-            .member_statuses(Some(&status))
-            .into_iter()
-            .filter(|member| member.role.is_some())
-            .map(view)
-            .collect();
-        Some(members)
-    }
-
-    /// Returns why a member is unhealthy, as far as a node that does not lead can tell.
-    fn own_opinion(&self, member: &MemberStatus, of: Option<&Summary>) -> Option<UnhealthyReason> {
-        let view = &self.view;
-        let id = member.id;
-        if !member.connected {
-            let why = clean_text(&view.disconnect_reason_of(id));
-            Some(UnhealthyReason::NotConnected(why))
-        } else if of.is_some_and(|it| it.snapshot_progress.is_some()) {
-            Some(UnhealthyReason::Snapshot)
-        } else {
-            let serves = match of {
-                Some(summary) => summary.serves,
-                None => view.can_serve(id),
-            };
-            (!serves).then(|| UnhealthyReason::not_serving(view.unapplied_count(id)))
-        }
-    }
-
-    fn is_silent(&self, id: NodeId) -> bool {
-        self.view
-            .peers
-            .get(&id)
-            .is_some_and(|peer| peer.is_silent(self.view.now.instant))
-    }
-
-    /// Adds what this node's connection shows to an opinion about a member.
-    fn member_view(
-        &self,
-        member: &MemberStatus,
-        unhealthy: Option<UnhealthyReason>,
-        lag: Option<u64>,
-    ) -> MemberView {
-        use UnhealthyReason::{NotConnected, Refuses, Silent};
-        let now = self.view.now.instant;
-        let unhealthy = if self.is_silent(member.id) {
-            Some(Silent)
-        } else {
-            unhealthy
-        };
-        let is_unreachable = matches!(unhealthy, Some(NotConnected(_) | Refuses(_) | Silent));
-
-        let record = self.view.peers.get(&member.id).map(|peer| &peer.record);
-        let since = record.and_then(|it| it.lost_at.or(it.progress_at).or(it.asked_at));
-        let ping = member.queue.and_then(|stats| stats.round_trip);
-        let waited = since.map(|at| now - at).or(ping.map(|ping| ping.last));
-
-        MemberView {
-            // While the cluster forms, the listed nodes have no role yet.
-            role: member.role.unwrap_or(MemberRole::Voter),
-            unhealthy,
-            unreachable_for: is_unreachable.then(|| waited.unwrap_or_default()),
-            lag,
-            round_trip: if is_unreachable {
-                None
-            } else {
-                ping.map(|ping| ping.smoothed)
-            },
-        }
-    }
-
     /// Builds the report from what is known now. `time` is the time of day.
     pub(super) fn merge_report(&mut self, time: SystemTime) -> ClusterReport {
         let now = self.view.now.instant;
@@ -275,8 +160,15 @@ impl<P: Ports> Group<P> {
             reason => reason,
         });
 
-        MemberReport {
+        let now = self.view.now.instant;
+        let recent = answer
+            .filter(|(at, _)| now < *at + MAX_VIEW_AGE && member.connected)
+            .map(|(_, summary)| summary);
+
+        let mut report = MemberReport {
             id,
+            condition: MemberCondition::default(),
+            warnings: recent.and_then(|summary| summary.warnings.clone()),
             address: member.address.clone(),
             labels: self.labels_of(id).unwrap_or_default(),
             role: view.role,
@@ -297,7 +189,30 @@ impl<P: Ports> Group<P> {
             round_trip: view.round_trip,
             library_version: versions.map(|versions| versions.library),
             machine_version: versions.map(|versions| versions.machine),
-            details: answer.map(|answer| details(answer, &member.address, self.view.now.instant)),
+            details: answer.map(|answer| details(answer, &member.address, now)),
+        };
+        report.condition = condition_of(&report, &self.evidence(member, recent));
+        report
+    }
+
+    /// Returns what else the condition of `member` depends on. `recent` is the member's summary, unless that is outdated.
+    fn evidence(&self, member: &MemberStatus, recent: Option<&Summary>) -> Evidence<'_> {
+        let peer = self.view.peers.get(&member.id);
+
+        // A release that reports no warnings also does not report the progress of a snapshot in time.
+        let is_old_release = recent.is_some_and(|summary| summary.warnings.is_none());
+        let replication = peer
+            .and_then(|peer| peer.record.replication)
+            .filter(|_| !is_old_release);
+
+        Evidence {
+            observer: self.view.id,
+            has_leader: self.view.leader().is_some(),
+            is_connected: member.connected,
+            refusal: peer.and_then(|peer| peer.refusal.as_ref()),
+            is_port_closed: peer.is_some_and(|peer| peer.is_port_closed),
+            idle_for: replication.map(|it| it.idle_for(self.view.now.instant)),
+            obstacle: recent.and_then(|summary| summary.obstacle),
         }
     }
 

@@ -17,14 +17,18 @@ use serde::{Deserialize, Serialize};
 use crate::errors::CodecError;
 pub(crate) use crate::group::event_loop::manage::SUMMARY_TAG as TAG;
 use crate::group::membership::member_status::truncate_reason;
+use crate::group::obstacle::Obstacle;
 use crate::members::MemberRole;
 use crate::message::labels::is_valid_url;
-use crate::monitoring::UnhealthyReason;
+use crate::monitoring::{MemberWarning, UnhealthyReason, WarningUrgency};
 
 /// The maximum number of events in a summary.
 pub(super) const MAX_SHARED_EVENTS: usize = 32;
 const MAX_LATENCY_BUCKETS: usize = 20;
 const MAX_FINGERPRINTS: usize = 2;
+/// A node has at most one warning of each kind.
+const MAX_WARNINGS: usize = 64;
+const MAX_WARNING_BYTES: usize = 1024;
 
 /// A node's answer to the request for a report.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -46,9 +50,15 @@ pub(super) struct Summary {
     /// This field is encoded in a second array.
     #[serde(skip)]
     pub(super) missing_disk_bytes: Option<u64>,
-    /// This field is encoded in a third array, unless it is empty.
+    /// This field is encoded in a third array.
     #[serde(skip)]
     pub(super) secret_fingerprints: Vec<String>,
+    /// This field is encoded as a fourth value, which 97a404b0 does not send.
+    #[serde(skip)]
+    pub(super) warnings: Option<Vec<MemberWarning>>,
+    /// This field is encoded as a fifth value.
+    #[serde(skip)]
+    pub(super) obstacle: Option<Obstacle>,
 }
 
 /// How one node sees a member. The fields are those of [`MemberReport`](crate::monitoring::MemberReport).
@@ -72,6 +82,39 @@ pub(super) struct SharedEvent {
     pub(super) duration: Option<Duration>,
 }
 
+/// A [`MemberWarning`] as it is sent.
+#[derive(Serialize, Deserialize)]
+struct SharedWarning {
+    kind: String,
+    urgency: String,
+    text: String,
+}
+
+impl SharedWarning {
+    fn new(warning: &MemberWarning) -> Self {
+        Self {
+            kind: warning.kind.clone(),
+            urgency: warning.urgency.as_str().to_owned(),
+            text: warning.text.clone(),
+        }
+    }
+
+    /// Returns the warning in a form that is safe to show. An unknown urgency counts as the highest.
+    fn clean(&self) -> MemberWarning {
+        let urgency = [WarningUrgency::Today, WarningUrgency::Wait]
+            .into_iter()
+            .find(|it| it.as_str() == self.urgency)
+            .unwrap_or(WarningUrgency::Now);
+        let end = self.text.floor_char_boundary(MAX_WARNING_BYTES);
+
+        MemberWarning {
+            kind: clean_text(&self.kind),
+            urgency,
+            text: self.text[..end].replace(char::is_control, " "),
+        }
+    }
+}
+
 impl Summary {
     pub(super) fn encode(&self) -> Result<Bytes, CodecError> {
         let mut bytes = TAG.to_vec();
@@ -79,9 +122,14 @@ impl Summary {
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &(self.missing_disk_bytes,)))
             .map_err(|error| CodecError::Encode(error.to_string()))?;
 
-        if !self.secret_fingerprints.is_empty() {
-            bytes.extend(CodecError::encode(&self.secret_fingerprints)?);
-        }
+        let warnings = self
+            .warnings
+            .as_ref()
+            .map(|all| all.iter().map(SharedWarning::new).collect::<Vec<_>>());
+        rmp_serde::encode::write(&mut bytes, &self.secret_fingerprints)
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &warnings))
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.obstacle))
+            .map_err(|error| CodecError::Encode(error.to_string()))?;
         Ok(bytes.into())
     }
 
@@ -92,9 +140,19 @@ impl Summary {
         let (missing_disk_bytes,): (Option<u64>,) = rmp_serde::from_read(&mut rest).ok()?;
         summary.missing_disk_bytes = missing_disk_bytes;
 
-        let fingerprints: Vec<String> = rmp_serde::from_read(rest).unwrap_or_default();
+        let fingerprints: Vec<String> = rmp_serde::from_read(&mut rest).unwrap_or_default();
         let fingerprints = fingerprints.iter().take(MAX_FINGERPRINTS);
         summary.secret_fingerprints = fingerprints.map(|text| clean_text(text)).collect();
+
+        let warnings: Option<Vec<SharedWarning>> =
+            rmp_serde::from_read(&mut rest).unwrap_or_default();
+        summary.warnings = warnings.map(|all| {
+            all.iter()
+                .take(MAX_WARNINGS)
+                .map(SharedWarning::clean)
+                .collect()
+        });
+        summary.obstacle = rmp_serde::from_read(&mut rest).unwrap_or_default();
 
         summary.url = summary.url.filter(|url| is_valid_url(url));
         for member in summary.members.values_mut() {

@@ -163,6 +163,7 @@ impl<P: Ports> Group<P> {
             unix_time_ms: view.now.unix_time_ms,
             has_wrong_clock: view.has_wrong_clock(view.id),
             holds_switch: !self.version_upgrade.is_automatic,
+            snapshot_bytes: self.reporter.received_snapshot_bytes(),
         }
     }
 
@@ -189,9 +190,7 @@ impl<P: Ports> Group<P> {
     pub(crate) fn receive_report(&mut self, from: NodeId, data: &[u8]) {
         if let Some((report, labels)) = StatusReport::decode(data) {
             self.receive_labels(from, labels);
-            if let Some(peer) = self.view.peers.get_mut(&from) {
-                peer.record.progress_at = Some(self.view.now.instant);
-            }
+            self.record_progress(from, &report);
             self.handle_report(from, report);
         }
     }
@@ -230,7 +229,7 @@ impl<P: Ports> Group<P> {
         let has_withdrawn = view.serving.may_be_wrong() || view.serving.is_converting;
         let index = if has_withdrawn {
             LogIndex::ZERO
-        } else if view.is_applier_blocked() {
+        } else if view.applier_blocked_for().is_some() {
             // In an idle cluster, no voter can get ahead of a leader that is blocked in a read.
             progress.index.next().min(raft.commit())
         } else {

@@ -90,6 +90,9 @@ pub(crate) struct StatusReport {
     /// Whether the sender has automatic upgrades off, and no operator has allowed the switch. Older releases do not send this.
     #[serde(skip)]
     pub(crate) holds_switch: bool,
+    /// How much of a snapshot the sender has received during a transfer. It is sent only if it is not 0.
+    #[serde(skip)]
+    pub(crate) snapshot_bytes: u64,
 }
 
 impl StatusReport {
@@ -109,6 +112,10 @@ impl StatusReport {
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.has_wrong_clock))
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.holds_switch))
             .map_err(|error| crate::errors::CodecError::Encode(error.to_string()))?;
+
+        if self.snapshot_bytes > 0 {
+            bytes.extend(crate::errors::CodecError::encode(&self.snapshot_bytes)?);
+        }
         Ok(bytes.into())
     }
 
@@ -126,6 +133,7 @@ impl StatusReport {
         report.unix_time_ms = rmp_serde::from_read(&mut rest).ok()?;
         report.has_wrong_clock = rmp_serde::from_read(&mut rest).ok()?;
         report.holds_switch = rmp_serde::from_read(&mut rest).unwrap_or(false);
+        report.snapshot_bytes = rmp_serde::from_read(&mut rest).unwrap_or(0);
         Some((report, labels.unwrap_or_default()))
     }
 }
@@ -364,9 +372,11 @@ impl<L> GroupView<L> {
             .unwrap_or_default()
     }
 
-    /// Whether the applier's thread is stuck, for example in a command or in the closure of a read.
-    fn is_applier_blocked(&self) -> bool {
-        self.serving.blocked.duration >= self.max_lag()
+    /// Returns for how long the applier's thread has been stuck, for example in a command or in the closure of a read, if
+    /// that is too long to serve.
+    pub(crate) fn applier_blocked_for(&self) -> Option<Duration> {
+        let duration = self.serving.blocked.duration;
+        (duration >= self.max_lag()).then_some(duration)
     }
 
     pub(crate) fn record_report(&mut self, from: NodeId, report: StatusReport) {
@@ -449,7 +459,7 @@ impl<L> GroupView<L> {
         let required = self.required_index();
         if progress.is_waiting_for_upgrade {
             Some(NotReady::ProgramTooOld)
-        } else if self.is_applier_blocked() {
+        } else if self.applier_blocked_for().is_some() {
             Some(NotReady::Blocked)
         } else if progress.index < required {
             let unapplied = self

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use raft_core::{ClusterId, Incarnation, LogId, NodeId, Raft, Recovered, Role};
-use raft_net::Abilities;
+use raft_net::{Abilities, Refusal};
 use tokio::sync::Semaphore;
 
 use crate::config::TICK;
@@ -109,6 +109,10 @@ pub(crate) struct Peer<L> {
     pub(crate) exit_detector: PeerExitDetector,
     /// Why the peer is not connected.
     pub(crate) disconnect_reason: Option<String>,
+    /// Why the last attempt to connect was refused, by the peer or by this node.
+    pub(crate) refusal: Option<Refusal>,
+    /// Whether the last attempt to connect has found that nothing listens at the peer's previous address.
+    pub(crate) is_port_closed: bool,
     /// Whether the peer refuses this node permanently.
     pub(crate) refuses: bool,
     /// Whether the peer refuses this node because this node was removed from the cluster.
@@ -156,6 +160,8 @@ impl<L> Peer<L> {
             reported: None,
             exit_detector: PeerExitDetector::default(),
             disconnect_reason: None,
+            refusal: None,
+            is_port_closed: false,
             refuses: false,
             reports_removal: false,
             digest_permits: Arc::new(Semaphore::new(MAX_PENDING_DIGESTS)),

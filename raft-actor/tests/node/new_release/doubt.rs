@@ -87,6 +87,12 @@ async fn the_other_nodes_stay_protected_while_the_difference_is_noted() {
 async fn an_operator_can_replace_the_state_that_has_lost_a_value() {
     let (_cluster, nodes) = replace_node::<_, RenamedOption>(First::new("one", Some("ann"))).await;
     assert_does_not_serve(&nodes[2]).await;
+    wait_until("the condition", async || {
+        let report = nodes[0].report().await.unwrap();
+        eprintln!("{:?}", report.members[2].condition);
+        report.members[2].condition.label == "state in doubt"
+    })
+    .await;
 
     nodes[0].trust(NodeId(1)).await.unwrap();
     let read = nodes[2].wait_for(|notebook: &Notebook<RenamedOption>| Some(notebook.lines.clone()));

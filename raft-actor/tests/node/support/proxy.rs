@@ -7,12 +7,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread;
 use std::time::Duration;
 
+const SMALL_PACKET_BYTES: usize = 8 << 10;
+
 /// Forwards the connections to one node.
 #[derive(Default)]
 pub(crate) struct Proxy {
     /// If set, each connection is limited to 8 Mbit/s.
     pub(crate) is_slow: AtomicBool,
     pub(crate) is_paused: AtomicBool,
+    /// If set, a connection is closed when more than a small packet arrives at once.
+    pub(crate) breaks_at_large_packets: AtomicBool,
     /// Changing this counter closes all connections, and discards the data that they have not delivered.
     pub(crate) generation: AtomicU64,
 }
@@ -52,6 +56,9 @@ impl Proxy {
             }
             if self.is_slow.load(SeqCst) {
                 thread::sleep(Duration::from_micros(len as u64));
+            }
+            if len > SMALL_PACKET_BYTES && self.breaks_at_large_packets.load(SeqCst) {
+                break;
             }
             if generation != self.generation.load(SeqCst) || to.write_all(&buffer[..len]).is_err() {
                 break;

@@ -129,7 +129,7 @@ mod slow {
                 .unwrap()
                 .members
                 .iter()
-                .any(|it| it.waits_at_removed_variant)
+                .any(|it| it.waits_at_removed_variant && it.condition.label == "needs a rebuild")
         })
         .await;
         raft.trust(raft.status().await.unwrap().id).await.unwrap();

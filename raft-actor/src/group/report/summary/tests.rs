@@ -31,6 +31,8 @@ fn example() -> Summary {
         events: vec![event],
         missing_disk_bytes: None,
         secret_fingerprints: Vec::new(),
+        warnings: None,
+        obstacle: None,
     }
 }
 
@@ -50,7 +52,14 @@ fn the_encoding_is_stable_and_allows_appended_bytes() {
         missing_disk_bytes: Some(18),
         ..example()
     };
-    assert_eq!(with_space.encode().unwrap(), [bytes, b"\x91\x12"].concat());
+    assert_eq!(
+        with_space.encode().unwrap(),
+        [bytes, b"\x91\x12\x90\xc0\xc0"].concat()
+    );
+    assert_eq!(
+        Summary::decode(&[bytes, b"\x91\x12"].concat()),
+        Some(with_space.clone())
+    );
     assert_eq!(
         Summary::decode(&[bytes, b"\x91\x12more"].concat()),
         Some(with_space)
@@ -70,11 +79,40 @@ fn fingerprints_follow_in_a_third_array_and_are_cleaned() {
         with_secret
             .encode()
             .unwrap()
-            .ends_with(b"\x91\xc0\x91\xa2ab")
+            .ends_with(b"\x91\xc0\x91\xa2ab\xc0\xc0")
     );
 
     let summary = received(|it| it.secret_fingerprints = vec!["a\x1b".to_owned(); 3]);
     assert_eq!(summary.unwrap().secret_fingerprints, ["a ", "a "]);
+}
+
+#[test]
+fn warnings_and_the_obstacle_come_last_and_survive_what_a_later_release_adds() {
+    let warning = MemberWarning {
+        kind: "K".to_owned(),
+        urgency: WarningUrgency::Wait,
+        text: "t".to_owned(),
+    };
+    let summary = Summary {
+        warnings: Some(vec![warning]),
+        obstacle: Some(Obstacle::Blocked {
+            index: Some(LogIndex(7)),
+            duration: Duration::from_secs(8),
+        }),
+        ..example()
+    };
+    let bytes = summary.encode().unwrap();
+    let start = bytes
+        .strip_suffix(b"\x91\x93\xa1K\xa4wait\xa1t\x81\xa7blocked\x92\x07\x92\x08\x00")
+        .unwrap();
+    assert_eq!(Summary::decode(&bytes), Some(summary));
+
+    let later =
+        Summary::decode(&[start, b"\x91\x93\xa1K\xa4soon\xa2t\x1b\xa3new"].concat()).unwrap();
+    let warning = &later.warnings.unwrap()[0];
+    assert_eq!(warning.urgency, WarningUrgency::Now);
+    assert_eq!(warning.text, "t ");
+    assert_eq!(later.obstacle, None);
 }
 
 #[test]

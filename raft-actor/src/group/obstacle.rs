@@ -1,0 +1,84 @@
+//! Finds out what keeps this node from serving, where its peers cannot see the cause, and warns of a stuck state machine.
+//!
+//! Invariants:
+//! - Nothing here waits for the applier. It publishes what it is doing in the shared memory.
+//! - A long job of the library, such as restoring a snapshot, causes no warning.
+
+use std::time::Duration;
+
+use raft_core::LogIndex;
+use raft_storage::notes::DOUBT;
+use serde::{Deserialize, Serialize};
+
+use crate::group::Group;
+use crate::group::event_loop::ports::Ports;
+use crate::monitoring::HealthWarning;
+
+/// How long the state machine can be blocked before the node warns.
+const MAX_BLOCKED_TIME: Duration = Duration::from_secs(10);
+
+/// Why a node does not serve. Nodes send this to each other, and ignore a variant that they do not know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Obstacle {
+    /// The applier cannot begin a transaction.
+    DatabaseLocked,
+    /// The applier's thread is blocked, by the entry `index` if there is one.
+    Blocked {
+        index: Option<LogIndex>,
+        duration: Duration,
+    },
+    /// The applier is restoring a snapshot.
+    Restoring { duration: Duration },
+    /// The disk of the log has not finished a write.
+    DiskStuck { duration: Duration },
+    /// The applier is adding checksums to the database.
+    Converting,
+    /// The state is [in doubt](crate::group::compare).
+    InDoubt,
+}
+
+impl<P: Ports> Group<P> {
+    pub(crate) fn obstacle(&self) -> Option<Obstacle> {
+        // The applier of a node that shuts down has stopped on purpose.
+        self.view.life.running()?;
+
+        let serving = &self.view.serving;
+        if self.health.is_database_locked() {
+            return Some(Obstacle::DatabaseLocked);
+        }
+        if serving.is_converting {
+            return Some(Obstacle::Converting);
+        }
+
+        if let Some(duration) = self.view.applier_blocked_for() {
+            return Some(if self.memory.is_restoring() {
+                Obstacle::Restoring { duration }
+            } else {
+                let index = self.memory.applying_index();
+                Obstacle::Blocked { index, duration }
+            });
+        }
+
+        if let Some(since) = self.health.slow_write_since() {
+            let duration = self.view.now.instant.saturating_duration_since(since);
+            return Some(Obstacle::DiskStuck { duration });
+        }
+
+        let is_in_doubt = serving.progress.has_new_doubt || self.notes.get(DOUBT).is_some();
+        is_in_doubt.then_some(Obstacle::InDoubt)
+    }
+
+    /// Returns the warning that the current obstacle causes.
+    pub(super) fn obstacle_warning(&self) -> Option<HealthWarning> {
+        match self.obstacle()? {
+            Obstacle::DatabaseLocked => Some(HealthWarning::DatabaseLocked),
+            // An outvoted node sets its state aside on the applier's thread.
+            Obstacle::Blocked { index: None, .. } if self.view.serving.is_outvoted => None,
+            Obstacle::Blocked { index, duration } if duration >= MAX_BLOCKED_TIME => {
+                Some(HealthWarning::StateMachineStuck { index, duration })
+            }
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,376 @@
+//! Decides the condition of a member, and words it. No other code turns a member's flags into text.
+//!
+//! Invariants:
+//! - Of several problems, the condition names the one to solve first. For example, a rebuild needs disk space.
+//! - A member with a warning never has the severity `Ok`, but a warning alone does not change the kind.
+
+use std::time::Duration;
+
+use raft_core::NodeId;
+use raft_net::Refusal;
+
+use crate::group::mismatch::Mismatch;
+use crate::group::obstacle::Obstacle;
+use crate::monitoring::{
+    ConditionKind as Kind, MemberCondition, MemberReport, Severity, UnhealthyReason,
+};
+
+/// A member that is behind counts as catching up until its log has not grown for this long.
+const MAX_IDLE_TIME: Duration = Duration::from_secs(5);
+
+/// What the reporting node knows about a member, apart from its [`MemberReport`].
+#[derive(Default)]
+pub(super) struct Evidence<'a> {
+    /// The id of the reporting node.
+    pub(super) observer: NodeId,
+    pub(super) has_leader: bool,
+    /// Whether the reporting node is connected to the member. The leader may not be.
+    pub(super) is_connected: bool,
+    /// The refusal that has ended the reporting node's last attempt to connect.
+    pub(super) refusal: Option<&'a Refusal>,
+    /// Whether nothing listens at the member's address any more.
+    pub(super) is_port_closed: bool,
+    /// For how long the member's log has been incomplete without growing.
+    pub(super) idle_for: Option<Duration>,
+    /// What the member has reported recently.
+    pub(super) obstacle: Option<Obstacle>,
+}
+
+/// Returns the condition of `member`.
+pub(super) fn condition_of(member: &MemberReport, evidence: &Evidence<'_>) -> MemberCondition {
+    let finding = mismatch(member, evidence)
+        .or_else(|| unreachable(member, evidence))
+        .or_else(|| needs_operator(member, evidence))
+        .or_else(|| not_serving(member, evidence))
+        .unwrap_or_else(|| healthy(member, evidence));
+
+    let has_warning = member.warnings.as_ref().is_some_and(|it| !it.is_empty());
+    let severity = if member.unreachable_for.is_some() {
+        Severity::Critical
+    } else if finding.kind != Kind::Healthy || finding.remedy.is_some() || has_warning {
+        Severity::Warning
+    } else {
+        Severity::Ok
+    };
+
+    MemberCondition {
+        kind: finding.kind,
+        severity,
+        label: finding.label,
+        text: format!("Node {} {}", member.id, finding.predicate),
+        remedy: finding.remedy,
+    }
+}
+
+/// A condition without the member's id.
+struct Finding {
+    kind: Kind,
+    label: String,
+    /// The text after "Node 3".
+    predicate: String,
+    remedy: Option<String>,
+}
+
+impl Finding {
+    fn new(kind: Kind, label: impl Into<String>, predicate: impl Into<String>) -> Self {
+        Self {
+            kind,
+            label: label.into(),
+            predicate: predicate.into(),
+            remedy: None,
+        }
+    }
+
+    fn remedy(mut self, remedy: impl Into<String>) -> Self {
+        self.remedy = Some(remedy.into());
+        self
+    }
+}
+
+/// A mismatch counts even if the leader still has an older connection, because the next election needs a new one.
+fn mismatch(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Finding> {
+    let refusal = evidence.refusal?;
+    let (kind, label) = match Mismatch::of(refusal)? {
+        Mismatch::Secret => (Kind::OtherSecret, "another secret"),
+        Mismatch::Certificate => (Kind::CertificateRefused, "certificate refused"),
+        Mismatch::User => (Kind::OtherUser, "another user"),
+        Mismatch::Release => (Kind::IncompatibleRelease, "incompatible release"),
+    };
+
+    // A refusal has the form "cause: remedy".
+    let refusal = match refusal {
+        Refusal::Certificate { ours, problem } => {
+            let owner = if *ours { evidence.observer } else { member.id };
+            format!("the certificate of node {owner} {problem}")
+        }
+        other => other.to_string(),
+    };
+    let (cause, remedy) = match refusal.rsplit_once(": ") {
+        Some((cause, remedy)) => (cause, Some(remedy.to_owned())),
+        None => (refusal.as_str(), None),
+    };
+    let predicate = format!(
+        "is running, but node {} cannot connect to it, because {cause}",
+        evidence.observer
+    );
+    Some(Finding {
+        remedy,
+        ..Finding::new(kind, label, predicate)
+    })
+}
+
+fn unreachable(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Finding> {
+    let time = rounded(member.unreachable_for?);
+    if member.is_outvoted {
+        let (label, problem) = if member.has_damaged_database {
+            ("stopped, damaged", "its database is damaged")
+        } else {
+            ("stopped, outvoted", "its state differs from the others'")
+        };
+        let finding = Finding::new(
+            Kind::Unreachable,
+            label,
+            format!("has stopped, and {problem}"),
+        );
+        return Some(finding.remedy("start it again, and run `raftctl compare`"));
+    }
+
+    let with_cause = |cause: &str| {
+        Finding::new(
+            Kind::Unreachable,
+            format!("unreachable for {time}"),
+            format!("has been unreachable for {time}{cause}"),
+        )
+    };
+    if let Some(refusal) = evidence.refusal {
+        let cause = format!(". Node {} reports: {refusal}", evidence.observer);
+        return Some(with_cause(&cause));
+    }
+    if evidence.is_port_closed {
+        return Some(with_cause("").remedy("start it again"));
+    }
+
+    Some(match &member.unhealthy {
+        Some(UnhealthyReason::NotConnected(why) | UnhealthyReason::Refuses(why)) => {
+            if evidence.is_connected {
+                with_cause(&format!(". The leader reports: {why}"))
+            } else {
+                with_cause(&format!(" ({why})")).remedy("check its process and the network")
+            }
+        }
+        _ => with_cause(", although it is connected")
+            .remedy("check whether its process is paused, and whether the network drops packets"),
+    })
+}
+
+/// Returns a problem that does not end without an operator.
+fn needs_operator(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Finding> {
+    if member.is_outnumbered {
+        let predicate = format!("refuses requests, because {}", UnhealthyReason::Outnumbered);
+        let finding = Finding::new(Kind::Outnumbered, "refuses requests", predicate);
+        return Some(finding.remedy("see its log"));
+    }
+
+    let needs_rebuild = member.is_outvoted || member.waits_at_removed_variant;
+    if member.is_too_old && !needs_rebuild {
+        let predicate = "runs a program that is too old for the cluster";
+        let finding = Finding::new(Kind::ProgramTooOld, "program too old", predicate);
+        return Some(finding.remedy("start the newer one"));
+    }
+
+    if (needs_rebuild || member.unhealthy.is_some())
+        && let Some(finding) = lack_of_space(member)
+    {
+        return Some(finding);
+    }
+
+    // A node that has stopped applying because of damage is also marked as outvoted.
+    if member.is_outvoted && member.has_damaged_database {
+        let finding = Finding::new(
+            Kind::Damaged,
+            "damaged",
+            "has damaged data, and does not serve",
+        );
+        Some(finding.remedy("run `raftctl compare`"))
+    } else if member.is_outvoted {
+        let finding = Finding::new(
+            Kind::Outvoted,
+            "outvoted",
+            "is outvoted, and does not serve",
+        );
+        Some(finding.remedy("run `raftctl compare`"))
+    } else if member.waits_at_removed_variant {
+        let predicate = "waits at a command that the program no longer has";
+        let finding = Finding::new(Kind::NeedsRebuild, "needs a rebuild", predicate);
+        Some(finding.remedy("run `raftctl compare --trust NODE` with the leader"))
+    } else if member.unhealthy == Some(UnhealthyReason::Snapshot) {
+        // The snapshot replaces a state that is damaged or differs.
+        None
+    } else if evidence.obstacle == Some(Obstacle::InDoubt) {
+        // Such a member can also be in the minority, but trusting another node would not correct its program.
+        Some(describe_obstacle(Obstacle::InDoubt))
+    } else if member.is_in_minority && !member.has_damaged_database {
+        let finding = Finding::new(Kind::InMinority, "differs", "is in the minority");
+        Some(finding.remedy("run `raftctl compare`"))
+    } else if member.is_damaged {
+        let finding = Finding::new(Kind::Damaged, "damaged", "has damaged data");
+        Some(finding.remedy("keep it running, and follow its warning"))
+    } else {
+        None
+    }
+}
+
+fn lack_of_space(member: &MemberReport) -> Option<Finding> {
+    let missing_mib = member
+        .details
+        .as_ref()?
+        .missing_disk_bytes?
+        .div_ceil(1 << 20);
+    let predicate = "lacks disk space for a snapshot";
+    let finding = Finding::new(Kind::NeedsDiskSpace, "needs disk space", predicate);
+    Some(finding.remedy(format!("free {missing_mib} MiB more on its disk")))
+}
+
+/// Returns why a member that answers is not healthy.
+fn not_serving(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Finding> {
+    let reason = member.unhealthy.as_ref()?;
+    if let Some(obstacle) = evidence.obstacle {
+        return Some(describe_obstacle(obstacle));
+    }
+
+    if evidence.is_connected
+        && let Some(idle_for) = evidence.idle_for
+        && idle_for >= MAX_IDLE_TIME
+    {
+        let time = rounded(idle_for);
+        let finding = Finding::new(
+            Kind::NoProgress,
+            format!("no progress for {time}"),
+            format!("is connected, but has received nothing of what it lacks for {time}"),
+        );
+        return Some(
+            finding
+                .remedy("check its log and its disk, and whether the network drops large packets"),
+        );
+    }
+
+    if *reason != UnhealthyReason::Snapshot {
+        return Some(Finding::new(
+            Kind::CatchingUp,
+            "catching up",
+            "is catching up",
+        ));
+    }
+
+    let progress = member.details.as_ref().and_then(|it| it.snapshot_progress);
+    let label = match progress {
+        Some((received, total)) if total > 0 => {
+            format!(
+                "snapshot {}%",
+                u128::from(received) * 100 / u128::from(total)
+            )
+        }
+        _ => "receiving a snapshot".to_owned(),
+    };
+    Some(Finding::new(
+        Kind::Snapshot,
+        label,
+        "is receiving a snapshot",
+    ))
+}
+
+fn describe_obstacle(obstacle: Obstacle) -> Finding {
+    match obstacle {
+        Obstacle::DatabaseLocked => {
+            let predicate = "applies no commands, because it cannot begin a transaction";
+            Finding::new(Kind::Stuck, "database locked", predicate)
+                .remedy("end the transaction of the program that has locked its database")
+        }
+        Obstacle::Blocked {
+            index: Some(index),
+            duration,
+        } => Finding::new(
+            Kind::Stuck,
+            format!("stuck at entry {index}"),
+            format!("has been applying entry {index} for {}", rounded(duration)),
+        )
+        .remedy("wait if that command is slow, and otherwise find out what `apply` waits for"),
+        Obstacle::Blocked {
+            index: None,
+            duration,
+        } => {
+            let time = rounded(duration);
+            Finding::new(
+                Kind::Stuck,
+                format!("stuck for {time}"),
+                format!("has applied nothing for {time}, because its state machine is blocked"),
+            )
+            .remedy("look for a slow read or snapshot, and check its disk")
+        }
+        Obstacle::Restoring { duration } => Finding::new(
+            Kind::Snapshot,
+            "restoring a snapshot",
+            format!("has been restoring a snapshot for {}", rounded(duration)),
+        ),
+        Obstacle::DiskStuck { duration } => {
+            let time = rounded(duration);
+            Finding::new(
+                Kind::NoProgress,
+                format!("disk stuck for {time}"),
+                format!("has been waiting for a write to its disk for {time}"),
+            )
+            .remedy("check that disk")
+        }
+        Obstacle::Converting => Finding::new(
+            Kind::Converting,
+            "adding checksums",
+            "is adding checksums to its database, and serves again afterwards",
+        ),
+        Obstacle::InDoubt => Finding::new(
+            Kind::InDoubt,
+            "state in doubt",
+            "could not read a part of the log, and serves when a comparison has confirmed its state",
+        )
+        .remedy("if this lasts, see its log"),
+    }
+}
+
+fn healthy(member: &MemberReport, evidence: &Evidence<'_>) -> Finding {
+    // Only a leader can tell whether a member keeps up.
+    let state = if evidence.has_leader {
+        "healthy"
+    } else {
+        "reachable"
+    };
+    let label = match member.warnings.as_ref().map_or(0, Vec::len) {
+        0 => state.to_owned(),
+        1 => format!("{state}, 1 warning"),
+        count => format!("{state}, {count} warnings"),
+    };
+
+    match lack_of_space(member) {
+        Some(finding) => Finding {
+            kind: Kind::Healthy,
+            label,
+            ..finding
+        },
+        None => Finding::new(Kind::Healthy, label, format!("is {state}")),
+    }
+}
+
+/// Formats a time in the largest unit of which it has at least two.
+fn rounded(time: Duration) -> String {
+    const MINUTE: u64 = 60;
+    const HOUR: u64 = 60 * MINUTE;
+    const DAY: u64 = 24 * HOUR;
+
+    match time.as_secs() {
+        seconds if seconds < 2 * MINUTE => format!("{seconds} s"),
+        seconds if seconds < 2 * HOUR => format!("{} min", seconds / MINUTE),
+        seconds if seconds < 2 * DAY => format!("{} h", seconds / HOUR),
+        seconds => format!("{} days", seconds / DAY),
+    }
+}
+
+#[cfg(test)]
+mod tests;
