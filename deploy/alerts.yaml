@@ -86,9 +86,9 @@ groups:
           runbook: docs/alerts.md#data
 
       # The metric is 0 after a start, which makes the expression true at once. So most of the waiting time is in `for`.
-      # The metric is -1 if no comparison is scheduled.
+      # The metric is -1 if no comparison is scheduled. Without `last_over_time`, a failed scrape would restart the wait.
       - alert: RaftReplicasNotCompared
-        expr: time() - max by (job) (raft_last_agreement_timestamp_seconds >= 0) > 3600
+        expr: time() - max by (job) (last_over_time(raft_last_agreement_timestamp_seconds[1h]) >= 0) > 3600
         for: 49h # more than twice compare_every
         labels: { severity: warning }
         annotations:
@@ -113,20 +113,21 @@ groups:
           runbook: docs/alerts.md#data
 
       # If this alert follows each restart, the data folder is not on the volume, and a restart of all nodes loses
-      # everything. The second condition covers a node that is new itself, and has counted a replacement before its
-      # first scrape.
+      # everything. The second condition covers a replacement that `increase` misses: before a node's first scrape, or
+      # during a long gap. It looks back for a week, because a failed scrape leaves no value at the exact offset.
       - alert: RaftMemberReplaced
         expr: |
           max by (job) (increase(raft_members_replaced_total[1h]) > 0
-            or (raft_members_replaced_total > 0 unless raft_members_replaced_total offset 1h))
+            or (raft_members_replaced_total > 0
+              unless raft_members_replaced_total <= last_over_time(raft_members_replaced_total[1w] offset 1h)))
         labels: { severity: warning }
         annotations:
           summary: A node of {{ $labels.job }} has lost its data folder. Check that the folder is on a lasting volume.
           runbook: docs/alerts.md#nodes-and-the-leader
 
-      # A rolling restart of three nodes causes up to three changes.
+      # A rolling restart causes up to one change for each voter, and a node also counts the first leader after its start.
       - alert: RaftFrequentElections
-        expr: max by (job) (increase(raft_leader_changes_total[15m])) > 5
+        expr: max by (job) (increase(raft_leader_changes_total[15m])) > max by (job) (raft_voters) + 2
         labels: { severity: warning }
         annotations:
           summary: The leader of {{ $labels.job }} changes often. `raftctl status` shows the causes.
@@ -193,12 +194,13 @@ groups:
           summary: The timer of {{ $labels.job }} does not handle its deadlines. raftctl status names the error.
           runbook: docs/alerts.md#data
 
+      # A port check, which connects and closes, is no refusal.
       - alert: RaftInputRefused
         expr: rate(raft_refused_total[5m]) > 0
         for: 15m # a few refusals are normal while the members change
         labels: { severity: warning }
         annotations:
-          summary: Node {{ $labels.node }} keeps refusing input ({{ $labels.reason }}). Its log names the address.
+          summary: Node {{ $labels.node }} keeps refusing input ({{ $labels.reason }}). Its log names the sender.
           runbook: docs/alerts.md#nodes-and-the-leader
 
       # Without TLS between the nodes, the first metric is absent. The health warning adds the CA, unless it is about
@@ -210,16 +212,17 @@ groups:
               unless raft_http_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600))
           unless (raft_tls_certificate_expiry_timestamp_seconds < time()
             and ignoring (kind, urgency) raft_health_warning{kind="CertificateExpired"} == 1)
+        for: 5m # after a start, the warning can precede the metric for HTTPS
         labels: { severity: warning }
         annotations:
           summary: The certificate of node {{ $labels.node }} or of its CA is valid for less than 14 days. Renew it.
           runbook: docs/alerts.md#nodes-and-the-leader
 
-      # Health checks answer 503 on purpose: a follower always does so for /leader.
+      # Health checks answer 503 on purpose: a follower always does so for /leader. A router can have a prefix.
       - alert: RaftHttpErrors
         expr: |
-          sum by (job, node) (rate(raft_http_requests_total{route!~"/livez|/readyz|/leader|/metrics", status=~"5.."}[5m]))
-            / sum by (job, node) (rate(raft_http_requests_total{route!~"/livez|/readyz|/leader|/metrics"}[5m])) > 0.05
+          sum by (job, node) (rate(raft_http_requests_total{route!~".*/livez|.*/readyz|.*/leader|.*/metrics", status=~"5.."}[5m]))
+            / sum by (job, node) (rate(raft_http_requests_total{route!~".*/livez|.*/readyz|.*/leader|.*/metrics"}[5m])) > 0.05
         for: 10m # longer than one election stays in the rate
         labels: { severity: critical }
         annotations:

@@ -1,5 +1,5 @@
 # Tests of ../alerts.yaml for `promtool test rules`. A series has one value per minute: `0+5x30` starts at 0 and grows
-# by 5 for 30 minutes, `1x30` stays at 1, and `_` is a missing value.
+# by 5 for 30 minutes, `1x30` stays at 1, `_` is a missing value, and `stale` is what a failed scrape leaves.
 rule_files: [../alerts.yaml]
 tests:
   - name: no alert fires on a healthy cluster, in which node 2 restarts and an election fails some proposals
@@ -20,6 +20,7 @@ tests:
       - { series: 'raft_damaged{job="kv", node="1"}', values: "0x9 1 1 0x18" }
       - { series: 'raft_members_replaced_total{job="kv", node="1"}', values: "0x30" }
       - { series: 'raft_leader_changes_total{job="kv", node="1"}', values: "1x9 2 3 4x18" }
+      - { series: 'raft_voters{job="kv", node="1"}', values: "3x30" }
       - { series: 'raft_write_duration_seconds_bucket{job="kv", node="1", le="0.25"}', values: "0+999x30" }
       - { series: 'raft_write_duration_seconds_bucket{job="kv", node="1", le="0.5"}', values: "0+1000x30" }
       - { series: 'raft_write_duration_seconds_bucket{job="kv", node="1", le="+Inf"}', values: "0+1000x30" }
@@ -55,6 +56,67 @@ tests:
       - { series: 'raft_failure_tolerance_possible{job="single", node="1"}', values: "0x30" }
     promql_expr_test:
       - { expr: 'count_over_time(ALERTS{alertstate="firing"}[30m])', eval_time: 30m, exp_samples: [] }
+
+  - name: old events cause no alert after a failed scrape (1), a restart (2) or two hours without Prometheus (3)
+    interval: 1m
+    input_series:
+      - { series: 'up{job="kv", instance="a:8001"}', values: "1x99 0 1x220" }
+      - { series: 'raft_members_replaced_total{job="kv", node="1"}', values: "0 1x98 stale 1x220" }
+      - { series: 'raft_members_replaced_total{job="kv", node="2"}', values: "0 1x98 stale 0x220" }
+      - { series: 'raft_members_replaced_total{job="kv", node="3"}', values: "0 1x98 _x120 1x100" }
+      - { series: 'raft_damage_found_total{job="kv", node="1"}', values: "0 1x98 stale 1x220" }
+      - { series: 'raft_damage_found_total{job="kv", node="2"}', values: "0 1x98 stale 0x220" }
+      - { series: 'raft_damage_found_total{job="kv", node="3"}', values: "0 1x98 _x120 1x100" }
+      - { series: 'raft_snapshots_total{job="kv", node="1", event="not_taken"}', values: "0 1x98 stale 1x220" }
+      - { series: 'raft_snapshots_total{job="kv", node="2", event="not_taken"}', values: "0 1x98 stale 0x220" }
+      - { series: 'raft_snapshots_total{job="kv", node="3", event="not_taken"}', values: "0 1x98 _x120 1x100" }
+      - { series: 'raft_leader_changes_total{job="kv", node="1"}', values: "0 50x98 stale 50x220" }
+      - { series: 'raft_leader_changes_total{job="kv", node="2"}', values: "0 50x98 stale 1x220" }
+      - { series: 'raft_leader_changes_total{job="kv", node="3"}', values: "0 50x98 _x120 50x100" }
+      - { series: 'raft_voters{job="kv", node="1"}', values: "3x99 stale 3x220" }
+      - { series: 'raft_outvoted{job="kv", node="1"}', values: "1 0x98 stale 0x220" }
+      - { series: 'raft_refused_total{job="kv", node="1", reason="joining"}', values: "0 9x98 stale 9x220" }
+      - { series: 'raft_refused_total{job="kv", node="2", reason="joining"}', values: "0 9x98 stale 1x220" }
+      - { series: 'raft_proposals_total{job="kv", node="1", outcome="unknown"}', values: "0 9x98 stale 9x220" }
+      - { series: 'raft_proposals_total{job="kv", node="2", outcome="unknown"}', values: "0 9x98 stale 1x220" }
+      - { series: 'raft_http_requests_total{job="kv", node="1", route="/v1/log", status="503"}', values: "0 9x98 stale 9x220" }
+      - { series: 'raft_http_requests_total{job="kv", node="2", route="/v1/log", status="503"}', values: "0 9x98 stale 1x220" }
+    promql_expr_test:
+      - { expr: 'count_over_time(ALERTS{alertstate="firing"}[4h])', eval_time: 320m, exp_samples: [] }
+
+  - name: no alert fires in a rolling upgrade of five nodes, in which each leader hands over to the node that stops next
+    interval: 1m
+    input_series:
+      - { series: 'up{job="kv", instance="a:8001"}', values: "1x19 0 1x19" }
+      - { series: 'up{job="kv", instance="e:8001"}', values: "1x27 0 1x11" }
+      - { series: 'raft_voters{job="kv", node="1"}', values: "5x19 stale 5x19" }
+      - { series: 'raft_voters{job="kv", node="5"}', values: "5x27 stale 5x11" }
+      - { series: 'raft_leader_changes_total{job="kv", node="1"}', values: "1x18 2 stale 1 2 2 3 3 4 4 5x12" }
+      - { series: 'raft_leader_changes_total{job="kv", node="5"}', values: "1x19 2 2 3 3 4 4 5 6 stale 1x11" }
+      - { series: 'raft_has_leader{job="kv", node="1"}', values: "1x19 stale 0 1x18" }
+      - { series: 'raft_has_leader{job="kv", node="5"}', values: "1x27 stale 0 1x10" }
+      - { series: 'raft_failure_tolerance{job="kv", node="5"}', values: "_x19 1x7 stale" }
+      - { series: 'raft_failure_tolerance_possible{job="kv", node="5"}', values: "_x19 2x7 stale" }
+      - { series: 'raft_last_agreement_timestamp_seconds{job="kv", node="1"}', values: "60x19 stale 0x19" }
+      - { series: 'raft_health_warning{job="kv", node="1", kind="UpgradeNotAllowed", urgency="wait"}', values: "0x19 stale 1x19" }
+    promql_expr_test:
+      - { expr: 'count_over_time(ALERTS{alertstate="firing"}[40m])', eval_time: 40m, exp_samples: [] }
+
+  - name: the health checks of a router below a prefix are no errors
+    interval: 1m
+    input_series:
+      - { series: 'raft_http_requests_total{job="kv", node="1", route="/raft/v1/commands", status="200"}', values: "0+100x30" }
+      - { series: 'raft_http_requests_total{job="kv", node="1", route="/raft/leader", status="503"}', values: "0+60x30" }
+    alert_rule_test:
+      - { alertname: RaftHttpErrors, eval_time: 20m, exp_alerts: [] }
+
+  - name: after a restart, the warning about the certificate for HTTPS can precede its metric
+    interval: 1m
+    input_series:
+      - { series: 'raft_health_warning{job="kv", node="1", kind="CertificateExpires", urgency="today"}', values: "1x9 stale 1x19" }
+      - { series: 'raft_http_certificate_expiry_timestamp_seconds{job="kv", node="1"}', values: "864000x9 stale _ 864000x18" }
+    alert_rule_test:
+      - { alertname: RaftCertificateExpires, eval_time: 11m, exp_alerts: [] }
 
   - name: a node is down
     interval: 1m
@@ -142,6 +204,7 @@ tests:
     interval: 1m
     input_series:
       - { series: 'raft_leader_changes_total{job="kv", node="1"}', values: "0+1x30" }
+      - { series: 'raft_voters{job="kv", node="1"}', values: "3x30" }
     alert_rule_test:
       - alertname: RaftFrequentElections
         eval_time: 20m
@@ -279,7 +342,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: kv, node: "1", reason: wrong_cluster, severity: warning }
             exp_annotations:
-              summary: Node 1 keeps refusing input (wrong_cluster). Its log names the address.
+              summary: Node 1 keeps refusing input (wrong_cluster). Its log names the sender.
               runbook: docs/alerts.md#nodes-and-the-leader
 
   - name: a certificate expires in 13 days
@@ -378,6 +441,20 @@ tests:
               summary: A node of kv has lost its data folder. Check that the folder is on a lasting volume.
               runbook: docs/alerts.md#nodes-and-the-leader
 
+  - name: a member is replaced for the second time, while Prometheus is down for two hours
+    interval: 1m
+    input_series:
+      - { series: 'raft_members_replaced_total{job="kv", node="1"}', values: "0 1x98 _x120 2x100" }
+    alert_rule_test:
+      - alertname: RaftMemberReplaced
+        eval_time: 230m
+        exp_alerts:
+          - exp_labels: { job: kv, severity: warning }
+            exp_annotations:
+              summary: A node of kv has lost its data folder. Check that the folder is on a lasting volume.
+              runbook: docs/alerts.md#nodes-and-the-leader
+      - { alertname: RaftMemberReplaced, eval_time: 290m, exp_alerts: [] }
+
   - name: an HTTP server fails, is slow and almost full, and its certificate expires, while its health checks succeed
     interval: 1m
     input_series:
@@ -435,10 +512,10 @@ tests:
               runbook: docs/alerts.md#data
       - { alertname: RaftOutvoted, eval_time: 80m, exp_alerts: [] }
 
-  - name: two days without an agreement cause an alert, but restarts and disabled comparisons do not
+  - name: two days without an agreement cause an alert, also after a failed scrape, but restarts and disabled comparisons do not
     interval: 4m # 360 values a day
     input_series:
-      - { series: 'raft_last_agreement_timestamp_seconds{job="never", node="1"}', values: "0x780" }
+      - { series: 'raft_last_agreement_timestamp_seconds{job="never", node="1"}', values: "0x399 stale 0x379" }
       - { series: 'raft_last_agreement_timestamp_seconds{job="once", node="1"}', values: "0 240x779" }
       - { series: 'raft_last_agreement_timestamp_seconds{job="restarted", node="1"}', values: "0x359 86400x9 0x410" }
       - { series: 'raft_last_agreement_timestamp_seconds{job="disabled", node="1"}', values: "-1+0x780" }
