@@ -1,9 +1,13 @@
 //! Counts the messages, connections and snapshots that this node has refused, by reason, and logs a limited number of
 //! them.
 //!
-//! Invariants: refusals cause at most ten log lines in ten seconds, however many there are. The reasons in the metrics
-//! are constants, never text received from the network. Each reason's series exists from startup, because Prometheus
-//! does not count the first value of a series as an increase.
+//! Invariants:
+//! - Whatever is counted is also logged, here or by the listener, because the alert sends the operator to the log.
+//! - A connection that the other side ends during the handshake is no refusal, because every port check does that.
+//! - Refusals cause at most ten log lines in ten seconds, however many there are.
+//! - The reasons in the metrics are constants, never text received from the network.
+//! - Each reason's series exists from startup, because Prometheus does not count the first value of a series as an
+//!   increase.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -42,7 +46,6 @@ impl RefusalTracker {
         for name in DecodeError::NAMES {
             refused.counter("frame", name);
         }
-        refused.counter("connection", "broken");
 
         // `lost_acknowledged` is the only refusal that can contradict a peer's earlier handshake, so no other refusal
         // needs a counter.
@@ -80,7 +83,6 @@ impl RefusalTracker {
             self.counter("connection", Refusal::name_of(*number))
                 .raise_to(*times);
         }
-        self.counter("connection", "broken").raise_to(stats.broken);
 
         for (name, times) in &stats.malformed {
             self.counter("frame", name).raise_to(*times);

@@ -147,7 +147,6 @@ async fn counters_exist_before_their_first_event() {
     for (what, reason) in [
         ("connection", "wrong_cluster"),
         ("connection", "certificate_chain"),
-        ("connection", "broken"),
         ("frame", "checksum"),
         ("snapshot", "too_large"),
         ("refusal", "lost_acknowledged"),

@@ -49,6 +49,7 @@ mod old_copies;
 mod old_nodes;
 mod order;
 mod outvoted;
+mod port_checks;
 mod refusals;
 mod replacing;
 mod restarts;

@@ -234,7 +234,7 @@ pub struct ListenerStats {
     pub accepted: u64,
     /// The number of urgent connections from peers that were established.
     pub accepted_urgent: u64,
-    /// The number of connections that ended during the handshake without a refusal.
+    /// The number of connections that ended during the handshake without a refusal, such as port checks.
     pub broken: u64,
     /// The number of refusals, by [`Refusal::number`](crate::Refusal::number).
     pub refused: BTreeMap<u8, u64>,
