@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use raft_storage::{ExitGuard, GuardedDb};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
-    BlockBasedOptions, Cache, ChecksumType, ColumnFamily, DBCompressionType, DBRecoveryMode,
-    DBWithThreadMode, DEFAULT_COLUMN_FAMILY_NAME, Direction, ErrorKind, IteratorMode,
-    SingleThreaded, WriteBatch,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ChecksumType, ColumnFamily, DBCompressionType,
+    DBRecoveryMode, DBWithThreadMode, DEFAULT_COLUMN_FAMILY_NAME, Direction, ErrorKind,
+    IteratorMode, SingleThreaded, WriteBatch,
 };
 use tempfile::TempDir;
 
@@ -212,6 +212,11 @@ pub(super) fn families(own: &Options) -> [(&'static str, rocksdb::Options); 2] {
     table.set_checksum_type(ChecksumType::XXH3);
     table.set_block_cache(&Cache::new_lru_cache(own.cache_bytes));
     table.set_bloom_filter(10.0, false);
+
+    // Partitions of filters and indexes are read through the cache, so they do not grow with the state. With
+    // `cache_index_and_filter_blocks`, a file without partitions would load its whole filter again for each read.
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    table.set_partition_filters(true);
 
     let family = |buffer_bytes, compression| {
         let mut options = rocksdb::Options::default();

@@ -1,4 +1,5 @@
 mod files;
+mod memory;
 mod state;
 
 use std::collections::BTreeMap;

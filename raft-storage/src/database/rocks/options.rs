@@ -81,7 +81,8 @@ pub(super) fn database_options(fresh: bool) -> Options {
     // (`avoid_flush_during_recovery` stays off). After a kill, this content may only have been in the page cache.
 
     // Without a limit, every table file would stay open. Their number grows with the log, until the process cannot open
-    // more files. If a file was closed, reading old entries has to open it and read its index again.
+    // more files. If a file was closed, reading old entries has to open it and read its index again. The limit also
+    // bounds the memory for these indexes, which take about 30 KiB for each file.
     let (min_tables, max_tables) = OPEN_TABLES_RANGE;
     let open_tables = (open_files_limit() / 8).clamp(min_tables, max_tables);
     options.set_max_open_files(open_tables as i32);
