@@ -61,6 +61,9 @@ spec:
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
+          # With three machines or more, enable the next line. Otherwise, if only two are left while one is drained, its
+          # pod moves to one of them and stays there. With the line, that pod waits for a third machine.
+          # minDomains: 3
           whenUnsatisfiable: DoNotSchedule
           nodeTaintsPolicy: Honor
           labelSelector:

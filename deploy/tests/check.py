@@ -311,7 +311,29 @@ def check_names(query, caption, metrics):
     require(shown <= (kept or labels) - dropped, f"the result lacks a label for {caption!r}: {query}")
 
 
+def check_min_domains():
+    """Validates the Kubernetes recipe with its commented line `minDomains`, which would keep it from starting on one machine."""
+
+    def spread(text):
+        stateful_set = next(resource for resource in yaml.safe_load_all(text) if resource["kind"] == "StatefulSet")
+        return stateful_set["spec"]["template"]["spec"]["topologySpreadConstraints"][0]
+
+    recipe = (DEPLOY / "kubernetes.yaml").read_text()
+    require("minDomains" not in spread(recipe), "with minDomains, the pods do not start on one machine")
+
+    enabled = recipe.replace("# minDomains:", "minDomains:")
+    require(spread(enabled).get("minDomains") == 3, "kubernetes.yaml does not offer minDomains: 3")
+    # Kubernetes has this rule, but its schema does not.
+    require(spread(enabled)["whenUnsatisfiable"] == "DoNotSchedule", "minDomains needs DoNotSchedule")
+
+    file = WORK / "min-domains.yaml"
+    file.write_text(enabled)
+    subprocess.run([Path(sys.executable).with_name("kubernetes-validate"), "--strict", file], check=True)
+
+
 def main():
+    check_min_domains()
+
     groups = read_yaml("alerts.yaml")["groups"]
     # promtool's tests use their own interval, so they cannot check this.
     require(all("interval" in group for group in groups), "a group of alerts is evaluated only once a minute")
