@@ -4,6 +4,7 @@
 //! - The batches in flight contain the oldest calls. A second batch names the first as its predecessor, so it cannot
 //!   overtake it.
 //! - Calls that are repeated are sent in a batch that has no successor.
+//! - A command above [`MAX_BYTES`] is in flight alone.
 //! - All that is known about a call is in the queue. So any caller can replace the task if the task's runtime has
 //!   stopped.
 //! - A call leaves the queue when it has an outcome, times out or is dropped. Its sequence number then counts as done.
@@ -28,6 +29,8 @@ pub(super) const MAX_COMMANDS: usize = 1024;
 const MIN_PIPELINED_COMMANDS: usize = 128;
 /// How long the client has only one batch in flight after a batch has failed.
 const PIPELINING_PAUSE: Duration = Duration::from_secs(10);
+/// A batch that takes longer than this prolongs the pause. A node may refuse the successor of such a batch.
+const SLOW_BATCH_TIME: Duration = Duration::from_millis(500);
 /// The intended limit for the total size of the responses of all batches in flight. The cluster stores only twice this
 /// many bytes of responses.
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
@@ -239,16 +242,16 @@ impl Queue {
         Some((sent, batch))
     }
 
-    fn may_pipeline(&self) -> bool {
-        let is_paused = self
-            .single_batches_until
-            .is_some_and(|until| Instant::now() < until);
+    fn is_paused_at(&self, time: Instant) -> bool {
+        self.single_batches_until.is_some_and(|until| time < until)
+    }
 
+    fn may_pipeline(&self) -> bool {
         // A call whose batch is refused or given up may have been applied, so it could not move to a new session.
         let is_session_alive = self
             .applied_at
             .is_some_and(|at| at.elapsed() < MIN_SESSION_TIMEOUT);
-        is_session_alive && !is_paused
+        is_session_alive && !self.is_paused_at(Instant::now())
     }
 
     /// Takes a batch that can have a successor, unless one batch at a time is better. `previous` is the batch in flight.
@@ -267,7 +270,13 @@ impl Queue {
         let room = self.max_in_flight().saturating_sub(in_flight);
         let limit = half.min(room);
 
+        // If a proxy refuses a large command, the other batch is given up, and the effect of its calls becomes unknown.
         let first_key = previous.map_or(0, SentBatch::end);
+        let (_, first) = self.calls.range(first_key..).next()?;
+        if first.proposal.size() > MAX_BYTES {
+            return None;
+        }
+
         let new_calls = self
             .calls
             .range(first_key..)
@@ -345,11 +354,16 @@ impl Queue {
         let count = sent.len();
         let can_change_request = count > 1 || sent.is_pipelined;
         let end = match outcomes {
-            Err(error) if can_change_request && is_refusal(&error) => self.record_refusal(sent),
+            Err(error) if can_change_request && is_refusal(&error) => {
+                self.record_refusal(sent, &error)
+            }
             Err(error) => self.settle_calls(session, sent, vec![Err(error); count]),
             Ok(outcomes) => self.settle_calls(session, sent, outcomes),
         };
-        if end == BatchEnd::Failed {
+
+        let is_still_slow =
+            self.is_paused_at(sent.sent_at) && sent.sent_at.elapsed() > SLOW_BATCH_TIME;
+        if end == BatchEnd::Failed || is_still_slow {
             self.pause_pipelining();
         }
 
@@ -362,7 +376,7 @@ impl Queue {
     }
 
     /// Prepares the calls of a batch for another attempt, after a node or a proxy has refused the whole request.
-    fn record_refusal(&mut self, sent: &SentBatch) -> BatchEnd {
+    fn record_refusal(&mut self, sent: &SentBatch, error: &ClientError) -> BatchEnd {
         self.pause_pipelining();
 
         for key in &sent.keys {
@@ -371,13 +385,13 @@ impl Queue {
             };
             call.is_in_flight = false;
 
-            if sent.is_pipelined {
-                // A proxy may have sent the request to another node before it was refused.
-                call.proposal.may_be_applied = true;
-                call.proposal.is_number_new = false;
-            } else {
+            if !sent.is_pipelined {
                 // One command can be the cause, and halving the batch finds that command.
                 call.max_commands = sent.len() / 2;
+            } else if !error.is_too_large() {
+                // Perhaps only some nodes refuse `after`, and a proxy has sent the request to another node before.
+                call.proposal.may_be_applied = true;
+                call.proposal.is_number_new = false;
             }
         }
         BatchEnd::Refused

@@ -6,6 +6,7 @@
 //!
 //! Invariants:
 //! - A batch that is refused here has had no effect.
+//! - Only the predecessor's commit must happen within [`COMMIT_TIMEOUT`]. A slow state machine causes no refusal.
 //! - Held batches occupy only a part of the memory for bodies, and one session can take only a part of that. So
 //!   predecessors that never come cannot make another client's commands fail.
 
@@ -16,12 +17,13 @@ use std::time::Duration;
 use raft_actor::sessions::{ProposalId, SessionId};
 use raft_actor::{ProposeError, Raft};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::budget::MAX_BUFFERED_BYTES;
 use crate::wire::{Code, MAX_BODY_BYTES, Problem};
 
-const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
+/// A predecessor that is not committed after this time has probably been lost.
+const COMMIT_TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_HELD_BATCHES: usize = 64;
 const MAX_HELD_BYTES: usize = MAX_BUFFERED_BYTES / 4;
 /// This allows one body of any size.
@@ -103,18 +105,22 @@ impl Predecessors {
         let session = predecessor.session;
         let _guard = self.hold(HeldBatch { session, bytes })?;
 
-        let released = async {
-            tokio::select! {
-                _ = accepted.wait_for(is_accepted) => {}
-                () = wait_until_settled(raft, predecessor) => {}
-            }
+        let started = Instant::now();
+        let is_released = tokio::select! {
+            biased;
+            _ = accepted.wait_for(is_accepted) => true,
+            is_settled = wait_until_settled(raft, predecessor) => is_settled,
+            () = sleep(raft.propose_timeout()) => false,
         };
-        timeout(HOLD_TIMEOUT, released).await.map_err(|_| {
-            let sequence = predecessor.sequence;
-            refusal(format_args!(
-                "the node has neither accepted nor applied the sequence number {sequence} within {HOLD_TIMEOUT:?}"
-            ))
-        })
+        if is_released {
+            return Ok(());
+        }
+
+        let sequence = predecessor.sequence;
+        let waited_ms = started.elapsed().as_millis();
+        Err(refusal(format_args!(
+            "the node has neither accepted nor applied the sequence number {sequence} within {waited_ms} ms"
+        )))
     }
 
     fn hold(&self, batch: HeldBatch) -> Result<HoldGuard<'_>, Problem> {
@@ -148,14 +154,16 @@ fn refusal(cause: impl std::fmt::Display) -> Problem {
     Problem::new(Code::Busy, detail)
 }
 
-/// Waits until a proposal has been applied, or can no longer be applied.
-async fn wait_until_settled(raft: &Raft, id: ProposalId) {
+/// Waits until a proposal has been applied, or can no longer be applied. Returns `false` if it was not committed in time.
+async fn wait_until_settled(raft: &Raft, id: ProposalId) -> bool {
     let started = Instant::now();
     loop {
         // Each lookup costs a round of heartbeats. The first pause usually saves it, because a predecessor on this node
         // is only still being parsed.
         sleep(MIN_LOOKUP_PAUSE.max(started.elapsed() / 8)).await;
 
+        // A lookup waits until the node has applied everything that was committed when the lookup began.
+        let is_last_lookup = started.elapsed() >= COMMIT_TIMEOUT;
         let is_settled = matches!(
             raft.resolve(id).await,
             Ok(Some(_))
@@ -166,8 +174,8 @@ async fn wait_until_settled(raft: &Raft, id: ProposalId) {
                     | ProposeError::Done(_)
                     | ProposeError::SessionExpired(_))
         );
-        if is_settled {
-            return;
+        if is_settled || is_last_lookup {
+            return is_settled;
         }
     }
 }

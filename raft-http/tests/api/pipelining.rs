@@ -1,5 +1,8 @@
 //! Two batches in flight: the field `after`, and the client that sends it.
 
+mod large_commands;
+mod slow_batches;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
