@@ -4,16 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{AppendHeaders, IntoResponse};
 use http::StatusCode;
 use http::header::CONNECTION;
+use raft_actor::errors::UnknownCause;
 use raft_actor::sessions::{Cancellation, ProposalId};
 use raft_actor::{Committed, OpenSession, Propose, ProposeError, Raft};
 use serde::Deserialize;
 use utoipa_axum::routes;
 
 use super::budget::BYTES_PER_COMMAND;
+use super::connection::Activity;
 use super::node::{Cluster, Node, Shared};
 use super::request::{Body, Id, Nothing, Query, check_nesting, header, invalid, parse};
 use super::response::Reply;
@@ -104,7 +107,8 @@ fn to_wire(
 /// the same response, with `repeated` set to `true`.
 ///
 /// If a first attempt is `repeated`, another sender has used its id, for example a forked process. A session stores up
-/// to 65,536 outcomes. Without a proposal id, a 504 has an id in its field `proposal`, with which you can retry.
+/// to 65,536 outcomes. Without a proposal id, a 504 has an id in its field `proposal`, with which you can retry,
+/// unless the server is stopping.
 ///
 /// With the content type `application/octet-stream`, the body is the command's raw bytes.
 #[utoipa::path(
@@ -160,6 +164,7 @@ async fn propose_batch(
     node: Node,
     State(shared): State<Arc<Shared>>,
     _: Query<Nothing>,
+    activity: Option<Extension<Activity>>,
     body: Body,
 ) -> Result<impl IntoResponse, Problem> {
     // This can wait, so it comes before the body is parsed into values that do not count yet.
@@ -198,9 +203,17 @@ async fn propose_batch(
     let body_bytes = body.bytes.len();
     let _counted = body.replace_with(&shared, waiting_bytes(&proposals, &accepted))?;
 
-    let proposed = match position {
-        Some(position) => propose_at(&node, position, &proposals, body_bytes).await?,
-        None => propose_in_parts(&node.raft, &proposals).await,
+    let propose = async {
+        match position {
+            Some(position) => propose_at(&node, position, &proposals, body_bytes).await,
+            None => Ok(propose_in_parts(&node.raft, &proposals).await),
+        }
+    };
+    // An error for the whole request would mean that it has proposed nothing.
+    let proposed = tokio::select! {
+        biased;
+        proposed = propose => proposed?,
+        error = server_stopped(activity.as_deref()) => vec![Err(error); proposals.len()],
     };
 
     let mut response_bytes = 0;
@@ -241,6 +254,19 @@ async fn propose_batch(
         .any(|error| closes_connection(error.status));
     let close = must_close.then_some((CONNECTION, "close"));
     Ok((AppendHeaders(close), Reply(BatchResults { results })))
+}
+
+/// Waits until the server stops, and returns the error of a command that still waits then. An application's own server
+/// has no `activity`.
+async fn server_stopped(activity: Option<&Activity>) -> ProposeError {
+    match activity {
+        Some(activity) => activity.overdue().await,
+        None => std::future::pending().await,
+    }
+    ProposeError::Unknown {
+        cause: UnknownCause::NodeEnded,
+        id: None,
+    }
 }
 
 /// Returns the memory that a batch occupies while it waits. `accepted` has the result and the id of each command.

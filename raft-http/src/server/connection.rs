@@ -1,15 +1,23 @@
 //! One connection: its TLS handshake, its requests and its timeouts.
 //!
-//! Invariant: a client that stops sending headers, or stops reading, loses its connection after the idle timeout.
+//! Invariants:
+//! - A client that stops sending headers, or stops reading, loses its connection after the idle timeout.
+//! - When the server stops, each running request gets a response.
 
+use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::Router;
-use futures_util::{FutureExt as _, TryFutureExt as _};
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::Response;
+use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -18,12 +26,14 @@ use raft_actor::LogRateLimiter;
 use raft_net::OwnerCheck;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, Interest, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tower_service::Service as _;
 
 use super::access::Peer;
 use super::node::Shared;
+use super::overdue::RequestSummary;
 use super::{platform, tls};
 
 /// The size of a connection's buffer, which is also the limit for the headers of a request.
@@ -44,6 +54,8 @@ pub(super) struct Connections {
     pub(super) idle_timeout: Duration,
     pub(super) keep_alive: Duration,
     pub(super) log_limiter: Mutex<LogRateLimiter>,
+    /// Becomes `true` when the server stops, and the running requests have had their time to finish.
+    pub(super) overdue: watch::Sender<bool>,
 }
 
 enum Phase {
@@ -59,15 +71,38 @@ enum Phase {
 
 /// What a connection is doing.
 #[derive(Clone)]
-pub(super) struct Activity(Arc<Mutex<Phase>>);
+pub(super) struct Activity(Arc<ActivityState>);
+
+struct ActivityState {
+    phase: Mutex<Phase>,
+    is_overdue: AtomicBool,
+}
 
 impl Activity {
     pub(super) fn new() -> Self {
-        Self(Arc::new(Phase::Headers(Instant::now()).into()))
+        Self(Arc::new(ActivityState {
+            phase: Phase::Headers(Instant::now()).into(),
+            is_overdue: AtomicBool::new(false),
+        }))
     }
 
     fn phase(&self) -> MutexGuard<'_, Phase> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.phase.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits until the server stops, and the request must be answered at once.
+    ///
+    /// This works only in the connection's task, which sets the flag and then polls the handler. So a handler that waits
+    /// for this can always answer before the connection does.
+    pub(super) async fn overdue(&self) {
+        let check = |_: &mut Context<'_>| {
+            if self.0.is_overdue.load(Relaxed) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        };
+        poll_fn(check).await;
     }
 
     /// Waits until the client has closed the connection, and has had [`HALF_CLOSE_TIMEOUT`] to receive a response. A
@@ -167,10 +202,9 @@ impl Connections {
                 error
             };
 
-            let mut router = self.router.get().unwrap_or(&self.starting_router).clone();
-            router
-                .call(request)
-                .map_ok(|response| response.map(|body| body.map_err(keep)))
+            // hyper reserves the memory for this future also while the connection is idle.
+            Box::pin(self.respond(request.map(Body::new), &activity))
+                .map(|response| Ok::<_, Infallible>(response.map(|body| body.map_err(keep))))
         });
 
         {
@@ -192,8 +226,15 @@ impl Connections {
                 result = &mut connection => result,
                 () = async { drop(stop.wait_for(|stop| *stop).await) } => {
                     connection.as_mut().graceful_shutdown();
-                    let _ = connection.await;
-                    return;
+
+                    let mut overdue = self.overdue.subscribe();
+                    tokio::select! {
+                        _ = &mut connection => return,
+                        _ = overdue.wait_for(|is_overdue| *is_overdue) => {}
+                    }
+
+                    activity.0.is_overdue.store(true, Relaxed);
+                    connection.await
                 }
             };
             if result.is_err_and(|error| !error.is_parse()) {
@@ -206,6 +247,17 @@ impl Connections {
             tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
         })
         .await;
+    }
+
+    async fn respond(&self, request: Request, activity: &Activity) -> Response {
+        let summary = RequestSummary::of(&request);
+        let mut router = self.router.get().unwrap_or(&self.starting_router).clone();
+
+        tokio::select! {
+            biased;
+            Ok(response) = router.call(request) => response,
+            () = activity.overdue() => Box::pin(summary.answer(&self.shared.access)).await,
+        }
     }
 }
 

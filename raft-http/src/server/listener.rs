@@ -28,6 +28,8 @@ use super::{HttpConfig, ServeError, routes};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long running requests may take when the server stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the connections then have to send the errors of the remaining requests.
+const LAST_ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A server whose threads run.
 pub(super) struct Running {
@@ -110,6 +112,7 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
         idle_timeout: config.idle_timeout,
         keep_alive: config.keep_alive,
         log_limiter: Mutex::default(),
+        overdue: watch::Sender::new(false),
     });
     let limit = connection_limit(config.max_connections);
     let threads = config.threads;
@@ -271,6 +274,9 @@ async fn accept(
 
     listeners.into_iter().for_each(platform::close_listener);
     let _ = timeout(SHUTDOWN_TIMEOUT, tasks.wait_for_all()).await;
+
+    connections.overdue.send_replace(true);
+    let _ = timeout(LAST_ANSWER_TIMEOUT, tasks.wait_for_all()).await;
 }
 
 /// Updates the metrics and the warnings of the server.

@@ -29,6 +29,7 @@ mod listener;
 mod log;
 mod node;
 mod observe;
+mod overdue;
 mod pacing;
 mod panics;
 mod platform;
@@ -201,7 +202,8 @@ impl Server {
     }
 
     /// Stops the server, but not its node, and waits until the address is free. Event streams receive a last event, and
-    /// running requests have one second to finish. Call this before your program exits.
+    /// running requests have one second to finish. After that, they are answered with 503 if they only read, and otherwise
+    /// with 504. Call this before your program exits.
     pub async fn shutdown(self) {
         self.shared.stop.send_replace(true);
         let mut finished: watch::Receiver<()> = self.running.finished.clone();

@@ -26,6 +26,7 @@ mod restored;
 mod retries;
 #[cfg(feature = "cli")]
 mod service;
+mod stopping;
 mod support;
 mod typed_log;
 #[cfg(target_os = "linux")]
