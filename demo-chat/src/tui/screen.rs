@@ -164,14 +164,12 @@ impl Drop for Screen {
 
 fn restore() {
     if IS_TAKEN.swap(false, Ordering::SeqCst) {
-        // Ignore errors: if the terminal is closed, there is nothing to restore.
-        let _ = execute!(
-            io::stdout(),
-            DisableBracketedPaste,
-            DisableMouseCapture,
-            LeaveAlternateScreen,
-            cursor::Show
-        );
+        // Each step runs even if an earlier one fails. On Windows, releasing a mouse that was never captured fails.
+        let mut stdout = io::stdout();
+        let _ = execute!(stdout, DisableBracketedPaste);
+        let _ = execute!(stdout, DisableMouseCapture);
+        let _ = execute!(stdout, LeaveAlternateScreen);
+        let _ = execute!(stdout, cursor::Show);
         let _ = disable_raw_mode();
     }
 }
