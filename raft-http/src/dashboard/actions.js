@@ -46,7 +46,8 @@ function actionsFor({ id, role, votes }, report) {
     },
     id === report.node.id && {
       method: "POST", path: "v1/node/snapshot", hasNoDryRun: true, label: "Take a snapshot",
-      question: `Take a snapshot on node ${id}?`, consequence: "The node then removes old entries from its log.",
+      question: `Take a snapshot on node ${id}?`,
+      consequence: "The node saves its state. Its log keeps all entries that its settings require.",
     },
     {
       ...members, body: { remove: [id] }, isPermanent: true, label: "Remove from the cluster",

@@ -10,6 +10,7 @@
 const POLL_INTERVAL_MS = 250;
 const RETRY_INTERVAL_MS = 1000;
 const POLL_TIMEOUT_MS = 3000;
+const THEME_KEY = "raft-actor theme";
 
 /** @type {ClusterReport | undefined} */
 let latestReport;
@@ -133,12 +134,15 @@ function setToken(token) {
   withStorage(storage => token ? storage.setItem(TOKEN_KEY, token) : storage.removeItem(TOKEN_KEY));
 }
 
-/** @param {(storage: Storage) => void} use */
-function withStorage(use) {
+/**
+ * @param {(storage: Storage) => void} use
+ * @param {"sessionStorage" | "localStorage"} [name]
+ */
+function withStorage(use, name = "sessionStorage") {
   try {
-    use(sessionStorage);
+    use(window[name]);
   } catch {
-    // The browser allows no storage, so a token lasts until the page is reloaded.
+    // The browser allows no storage, so a token and a theme last until the page is reloaded.
   }
 }
 
@@ -174,6 +178,7 @@ byId("theme").onclick = () => {
   const style = document.documentElement.style;
   const isDark = style.colorScheme ? style.colorScheme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;
   style.colorScheme = isDark ? "light" : "dark";
+  withStorage(storage => storage.setItem(THEME_KEY, style.colorScheme), "localStorage");
 };
 byId("pause").onclick = toggleLogPause;
 byId("cancel").onclick = () => confirmDialog.close();
@@ -185,5 +190,6 @@ byId("members").onclick = ({ target }) => {
 menuDialog.onclick = ({ target }) => target === menuDialog && menuDialog.close();
 addEventListener("resize", () => latestReport && showTimeline(latestReport));
 
+withStorage(storage => document.documentElement.style.colorScheme = storage.getItem(THEME_KEY) ?? "", "localStorage");
 withStorage(storage => setToken(storage.getItem(TOKEN_KEY)));
 poll();
