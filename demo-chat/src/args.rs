@@ -56,7 +56,8 @@ pub(crate) struct DemoArgs {
     /// The folder for the data of all nodes, and for the output and the logs of nodes 2 and 3.
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// Delete the data of an earlier demo, which is in the subfolders node1, node2 and node3.
+    /// Delete the data of an earlier demo, which is in the subfolders node1, node2 and node3. Otherwise, its chat
+    /// continues.
     #[arg(long)]
     fresh: bool,
     /// The port of node 1. The other nodes use the next two.

@@ -4,7 +4,7 @@
 //! write other commands to the same log. [`Message::decode`] rejects those, and the user interface labels them "not a
 //! chat message".
 
-use std::fmt::Write;
+use std::fmt::{Display, Write};
 
 use bytes::Bytes;
 use raft_actor::{NodeId, Propose};
@@ -51,6 +51,15 @@ pub(crate) fn check_name(name: &str) -> Result<(), String> {
         ))
     } else {
         Ok(())
+    }
+}
+
+/// Returns the first sentence of the error for a command that is too large. Further sentences advise the programmer.
+pub(crate) fn describe_too_long(error: &impl Display) -> String {
+    let text = error.to_string();
+    match text.split_once(". ") {
+        Some((first_sentence, _)) => first_sentence.to_owned(),
+        None => text,
     }
 }
 

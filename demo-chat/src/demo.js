@@ -1,4 +1,4 @@
-// The buttons of `demo-chat demo`, which kill and restart the other nodes. This follows chat.js.
+// The buttons of `demo-chat demo`, which kill and restart the other nodes. This follows outbox.js.
 //
 // Invariant: each node keeps its button, so that the focus stays on it when its label changes.
 
@@ -38,12 +38,12 @@ async function updateDemo(method, path) {
     // A removed node cannot join again with its old data.
     button.hidden = !running && isRemoved(id);
     const label = leads ? `Kill the leader (node ${id})` : `${running ? "Kill" : "Restart"} node ${id}`;
-    if (button.textContent !== label) button.textContent = label;
+    setText(button, label);
     button.className = leads ? "kill-leader" : running ? "" : "restart";
     // The second click of a double click would undo the first.
     button.onclick = (event) => event.detail > 1 || controlNode(running ? "DELETE" : "PUT", id);
   });
-  showDemoStatus(demoState.failure || describeDemoNodes(nodes));
+  setText(demoStatus, demoState.failure || describeDemoNodes(nodes));
   demoBox.hidden = false;
 }
 
@@ -58,11 +58,6 @@ function describeDemoNodes(nodes) {
   return notes.join(" ");
 }
 
-/** @param {string} text */
-function showDemoStatus(text) {
-  if (demoStatus.textContent !== text) demoStatus.textContent = text;
-}
-
 /** @param {string} method @param {string} id */
 async function controlNode(method, id) {
   Object.assign(demoState, { isChanging: true, failure: "" });
@@ -70,7 +65,7 @@ async function controlNode(method, id) {
     await updateDemo(method, `v1/demo/nodes/${id}`);
   } catch (error) {
     demoState.failure = `That failed: ${describeChatError(error)}.`;
-    showDemoStatus(demoState.failure);
+    setText(demoStatus, demoState.failure);
   }
   demoState.isChanging = false;
 }

@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - The children end when this process does, even after SIGKILL: it holds the only other end of their standard input.
+//! - The data of an earlier demo is deleted only with `--fresh`.
 //! - Node 1 serves the page, so it cannot be killed here, and it gives up the leadership whenever another node can lead.
 
 use std::collections::BTreeMap;
@@ -11,6 +12,7 @@ use std::io;
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -27,6 +29,8 @@ use crate::platform::create_private_file;
 /// The end of an error about a port.
 pub(crate) const PORT_ADVICE: &str =
     ". Choose other ports with --port, or with PORT= for make demo";
+/// The environment variable with the command that starts afresh, which `make demo` sets.
+const FRESH_COMMAND_VARIABLE: &str = "DEMO_CHAT_FRESH_COMMAND";
 const CHILDREN: [NodeId; 2] = [NodeId(2), NodeId(3)];
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -45,6 +49,8 @@ pub(crate) struct Demo {
     ports: [u16; 3],
     /// Whether the start deletes the data of an earlier demo.
     is_fresh: bool,
+    /// Whether the start has found and kept such data.
+    is_continued: AtomicBool,
     /// The children that were not killed. They can have ended by themselves.
     children: Mutex<BTreeMap<NodeId, Child>>,
     /// Node 1, once it has started.
@@ -59,6 +65,7 @@ impl Demo {
             folder,
             ports: [port, port + 1, port + 2],
             is_fresh,
+            is_continued: AtomicBool::new(false),
             children: Mutex::default(),
             raft: OnceLock::new(),
         })
@@ -97,8 +104,13 @@ impl Demo {
         let unusable = |error| format!("cannot use the folder {}: {error}", self.folder.display());
         fs::create_dir_all(&self.folder).map_err(unusable)?;
         for data in [1, 2, 3].map(|id| self.path(NodeId(id), "")) {
-            if self.is_fresh && data.exists() {
+            if !data.exists() {
+                continue;
+            }
+            if self.is_fresh {
                 fs::remove_dir_all(data).map_err(unusable)?;
+            } else {
+                self.is_continued.store(true, Ordering::Relaxed);
             }
         }
 
@@ -107,6 +119,21 @@ impl Demo {
                 .map_err(|problem| problem.detail)?;
         }
         Ok(())
+    }
+
+    /// Says how to start afresh, if the start has kept the data of an earlier demo.
+    pub(crate) fn continuation_notice(&self) -> Option<String> {
+        if !self.is_continued.load(Ordering::Relaxed) {
+            return None;
+        }
+
+        let remedy = match std::env::var(FRESH_COMMAND_VARIABLE) {
+            Ok(command) => format!("run: {command}"),
+            Err(_) => "add --fresh".to_owned(),
+        };
+        Some(format!(
+            "This demo continues an earlier chat. To delete that chat and start afresh, {remedy}"
+        ))
     }
 
     /// Kills the children, and waits until their ports are free.
@@ -263,7 +290,10 @@ async fn avoid_leading(raft: Addr<RaftActor>) {
         } else if status.leader.is_some() && !has_priorities {
             let mut change = ChangeMembership::new();
             for id in CHILDREN {
-                change = change.priority(id, 1);
+                // An earlier run of the demo can have removed the node.
+                if !status.configuration.has_departed(id) {
+                    change = change.priority(id, 1);
+                }
             }
             has_priorities = matches!(raft.send(change).await, Ok(Ok(_)));
         }

@@ -3,7 +3,7 @@
 //! On a terminal, the program draws a full-screen interface ([`tui`]). In scripts, and with `--plain`, it reads and
 //! writes lines ([`plain`]). Both modes use [`node`], which starts and stops the replica, and [`chat`], which encodes
 //! the messages. With `connect`, the program is not a node but a client of the nodes' HTTP servers ([`remote`]). With
-//! `demo`, it also runs two more nodes ([`demo`]). The chat in the browser is `chat.js`.
+//! `demo`, it also runs two more nodes ([`demo`]). The chat in the browser is `chat.js` and `outbox.js`.
 //!
 //! Exit codes:
 //!
@@ -58,7 +58,7 @@ fn main() {
             let plain = settings.plain
                 || !std::io::stdin().is_terminal()
                 || !std::io::stdout().is_terminal();
-            let exit = if plain {
+            let mut exit = if plain {
                 system.block_on(plain::run(settings))
             } else {
                 system.block_on(tui::run(settings))
@@ -68,6 +68,7 @@ fn main() {
             std::mem::forget(system);
             if let Some(demo) = demo {
                 demo.stop();
+                exit = exit.with_advice(demo.continuation_notice());
             }
             exit
         }

@@ -22,7 +22,7 @@ use raft_http::{Api, HttpConfig, Right, Server};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 
 use crate::args::{Mode, Start};
-use crate::chat::{Message, MessageCodec};
+use crate::chat::{Message, MessageCodec, describe_too_long};
 use crate::demo::{self, Control, Demo};
 use crate::platform::{ReloadSignal, Signals};
 use crate::remote::{Connection, Remote};
@@ -87,6 +87,17 @@ impl Exit {
             message: Some(message.into()),
         }
     }
+
+    /// Adds `advice` to the message of a failure that another start would repeat.
+    pub(crate) fn with_advice(mut self, advice: Option<String>) -> Self {
+        if matches!(self.code, 2 | 3)
+            && let Some(message) = &mut self.message
+            && let Some(advice) = advice
+        {
+            *message = format!("{}. {advice}", message.trim_end_matches('.'));
+        }
+        self
+    }
 }
 
 /// The outcome of proposing a message.
@@ -105,6 +116,9 @@ impl From<Result<Result<Committed, ProposeError>, MailboxError>> for Outcome {
         match answer {
             Ok(Ok(committed)) => Self::Committed(committed.index.0),
             Ok(Err(ProposeError::Unknown { cause, .. })) => Self::Unknown(cause.to_string()),
+            Ok(Err(error @ ProposeError::TooLarge { .. })) => {
+                Self::Failed(describe_too_long(&error))
+            }
             Ok(Err(error)) => Self::Failed(error.to_string()),
             Err(_) => Self::Unknown("the node ended before it answered".into()),
         }
@@ -247,6 +261,11 @@ impl Node {
             Some(server) if self.demo.is_some() => Some(server.url()),
             _ => None,
         }
+    }
+
+    /// Says how to start afresh, if this is node 1 of a demo that continues an earlier one.
+    pub(crate) fn continuation_notice(&self) -> Option<String> {
+        self.demo.as_ref()?.continuation_notice()
     }
 
     /// The connection of a client, or `None` for a replica.
@@ -458,13 +477,19 @@ fn api(demo: Option<&Arc<Demo>>) -> Api {
     let api = Api::with_codec(MessageCodec);
     let css = include_str!("chat.css");
     match demo {
-        None => api.dashboard_panel(css, include_str!("chat.js")),
-        Some(demo) => api
-            .dashboard_panel(
-                css,
-                concat!(include_str!("chat.js"), include_str!("demo.js")),
-            )
-            .routes(Right::Admin, demo.routes()),
+        None => {
+            let script = concat!(include_str!("chat.js"), include_str!("outbox.js"));
+            api.dashboard_panel(css, script)
+        }
+        Some(demo) => {
+            let script = concat!(
+                include_str!("chat.js"),
+                include_str!("outbox.js"),
+                include_str!("demo.js")
+            );
+            api.dashboard_panel(css, script)
+                .routes(Right::Admin, demo.routes())
+        }
     }
 }
 

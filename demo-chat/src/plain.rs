@@ -24,7 +24,8 @@
 //!
 //! The node keeps running when the input ends. `/quit` waits until the earlier messages have an outcome and are
 //! delivered, then shuts the node down. SIGTERM and SIGINT shut it down without waiting for messages. The program also
-//! ends when the reader closes the standard output.
+//! ends when the reader closes the standard output. If further input is waiting at the end, a line on the standard error
+//! says so.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
@@ -117,6 +118,9 @@ async fn converse(node: &mut Node, name: String, stderr: &StderrQueue) -> Exit {
     if let Some(url) = node.demo_url() {
         talk.say(format!("demo-chat: open {url} in a browser\n"));
     }
+    if let Some(notice) = node.continuation_notice() {
+        talk.say(crate::stderr::line(&notice));
+    }
 
     let mut outcomes = FuturesUnordered::new();
     let mut wishes = FuturesUnordered::new();
@@ -201,6 +205,12 @@ async fn converse(node: &mut Node, name: String, stderr: &StderrQueue) -> Exit {
     };
     let _ = timeout(LAST_WORDS, last_outcomes).await;
     talk.give_up();
+    if !lines.is_empty() {
+        let count = talk.count;
+        talk.say(format!(
+            "demo-chat: not sent: the input after message {count}\n"
+        ));
+    }
 
     let last_wishes = async {
         while let Some(said) = wishes.next().await {
@@ -325,7 +335,7 @@ impl Talk {
             len: Message::encoded_len(&self.name, text_len),
             max: chat::COMMAND_BYTES_MAX,
         };
-        self.refuse(&error.to_string());
+        self.refuse(&chat::describe_too_long(&error));
     }
 
     fn settle(&mut self, (n, outcome): (u64, Outcome)) {

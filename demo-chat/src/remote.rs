@@ -15,7 +15,7 @@ use raft_http::wire::{Code, Effect, Json, LogEntry, LogPage};
 use raft_http::{Client, ClientError, LogEvent, Method};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::chat::Message;
+use crate::chat::{Message, describe_too_long};
 use crate::node::Outcome;
 
 /// The chat begins with the last entries of the log.
@@ -142,14 +142,23 @@ async fn send(client: Client, mut outgoing: mpsc::UnboundedReceiver<Outgoing>) {
             for (result, answer) in results.into_iter().zip(answers) {
                 let outcome = match result {
                     Ok(applied) => Outcome::Committed(applied.index),
-                    Err(error) if error.effect() == Effect::None => {
-                        Outcome::Failed(error.to_string())
-                    }
-                    Err(error) => Outcome::Unknown(error.to_string()),
+                    Err(error) => outcome_of(&error),
                 };
                 let _ = answer.send(outcome);
             }
         }
+    }
+}
+
+fn outcome_of(error: &ClientError) -> Outcome {
+    let reason = match error.code() {
+        Some(Code::TooLarge) => describe_too_long(error),
+        _ => error.to_string(),
+    };
+
+    match error.effect() {
+        Effect::None => Outcome::Failed(reason),
+        _ => Outcome::Unknown(reason),
     }
 }
 

@@ -181,6 +181,9 @@ impl Handler<Compacted> for Feed {
 async fn converse(node: &mut Node, terminal: &mut Terminal, app: &Rc<RefCell<App>>) -> Exit {
     app.borrow_mut().connection = node.connection().cloned();
     app.borrow_mut().demo_url = node.demo_url().map(str::to_owned);
+    if let Some(notice) = node.continuation_notice() {
+        app.borrow_mut().notice = Some(notice);
+    }
 
     let news = Rc::new(Notify::new());
     let feed = Feed {
@@ -276,15 +279,21 @@ async fn converse(node: &mut Node, terminal: &mut Terminal, app: &Rc<RefCell<App
     }
 }
 
-/// Lists the user's messages that are not known to be committed, because they end with the program.
+/// Lists the user's messages that are not known to be committed, and the input line, because they end with the program.
 fn print_unsent(app: &App) {
-    for own in &app.own {
-        let outcome = match own.state {
-            OwnState::Committed(_) => continue,
-            OwnState::Held | OwnState::Failed(_) => "not sent",
-            OwnState::Sending | OwnState::Unknown(_) => "possibly sent",
-        };
-        let text = wrap::cut(&chat::one_line(&own.text), MAX_UNSENT_WIDTH);
+    let print = |outcome: &str, text: &str| {
+        let text = wrap::cut(&chat::one_line(text), MAX_UNSENT_WIDTH);
         stderr::complain(&format!("{outcome}: {text}"));
+    };
+
+    for own in &app.own {
+        match own.state {
+            OwnState::Committed(_) => {}
+            OwnState::Held | OwnState::Failed(_) => print("not sent", &own.text),
+            OwnState::Sending | OwnState::Unknown(_) => print("possibly sent", &own.text),
+        }
+    }
+    if !app.input.text().trim().is_empty() {
+        print("not sent", app.input.text());
     }
 }

@@ -1,4 +1,4 @@
-//! Runs `demo-chat demo` as processes, and uses it as the page does. Also runs one node as a service.
+//! Runs `demo-chat demo` as processes, and uses it as the page does. Also runs single nodes in plain mode.
 #![allow(clippy::unwrap_used)]
 
 use std::io::Write;
@@ -179,4 +179,73 @@ fn a_node_without_a_terminal_reloads_on_sighup() {
 
     drop(node);
     let _ = std::fs::remove_dir_all(folder);
+}
+
+/// Runs the chat with this standard input until it ends, and returns its standard error.
+fn errors_of(arguments: &[&str], input: &str) -> String {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_demo-chat"));
+    command
+        .args(arguments)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped());
+    let mut chat = Process(command.spawn().unwrap());
+
+    let mut stdin = chat.0.stdin.take().unwrap();
+    stdin.write_all(input.as_bytes()).unwrap();
+    wait_until("the end of the chat", || {
+        chat.0.try_wait().unwrap().is_some()
+    });
+    std::io::read_to_string(chat.0.stderr.take().unwrap()).unwrap()
+}
+
+#[test]
+fn a_message_that_is_too_long_gets_no_advice_for_programmers() {
+    let port = free_ports(2).unwrap()[0];
+    let data = format!("{}/long-{port}", env!("CARGO_TARGET_TMPDIR"));
+    let at = format!("127.0.0.1:{port}");
+    let http = format!("127.0.0.1:{}", port + 1);
+    let node = ["lead", "--data", &data, "--at", &at];
+    let lower_limit = "--max-command-bytes=100000";
+    let input = |bytes| format!("{}\n/quit\n", "x".repeat(bytes));
+
+    let mut outputs = vec![
+        errors_of(&node, &input(1_100_000)),
+        errors_of(&[&node[..], &[lower_limit]].concat(), &input(110_000)),
+    ];
+
+    let mut command = Command::new(env!("CARGO_BIN_EXE_demo-chat"));
+    command.args(node).args([lower_limit, "--http", &http]);
+    let server = Process(command.stdin(Stdio::null()).spawn().unwrap());
+    wait_until("the server", || {
+        let report = send(port + 1, "GET /v1/node", &[], "").and_then(Response::json);
+        report.unwrap_or_default()["leader"] == "1"
+    });
+    outputs.push(errors_of(&["connect", &http], &input(110_000)));
+
+    for output in outputs {
+        let error = output.lines().find(|line| line.starts_with("err 1 "));
+        let error = error.unwrap_or_else(|| panic!("{output}"));
+        assert!(error.contains("but the limit is"), "{error}");
+        assert!(!error.contains("serde_bytes"), "{error}");
+    }
+    drop(server);
+    let _ = std::fs::remove_dir_all(data);
+}
+
+#[test]
+fn plain_mode_reports_input_that_it_has_not_sent() {
+    let port = free_ports(1).unwrap()[0];
+    let data = format!("{}/unsent-{port}", env!("CARGO_TARGET_TMPDIR"));
+    let at = format!("127.0.0.1:{port}");
+    let node = ["lead", "--data", &data, "--at", &at];
+
+    let errors = errors_of(&node, "one\n/quit\ntwo\n");
+    assert!(
+        errors.contains("not sent: the input after message 1"),
+        "{errors}"
+    );
+    let errors = errors_of(&node, "one\n/quit\n");
+    assert!(!errors.contains("not sent"), "{errors}");
+    let _ = std::fs::remove_dir_all(data);
 }

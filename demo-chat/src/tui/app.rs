@@ -1,4 +1,7 @@
 //! The state of the user interface and its key handling. This module does not access the terminal.
+//!
+//! Invariant: a line that is not sent stays in the input or in [`App::own`] until the user removes it. A notice would not
+//! do, because a paste without brackets arrives as keys, and the next key clears the notice.
 
 use crossterm::event::{Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers, MouseEventKind};
 use raft_actor::monitoring::{MissingLeader, NodeStatus, Phase, UnhealthyReason};
@@ -6,7 +9,7 @@ use raft_actor::{ClusterReport, NodeId};
 
 use super::changes::ChangeTracker;
 use super::history::History;
-use super::input::Input;
+use super::input::{Input, LINE_LEN_MAX};
 use super::majority::Majority;
 use super::names::Names;
 use super::startup::{Startup, Waiting};
@@ -17,11 +20,9 @@ use crate::logs::Recent;
 use crate::remote::Connection;
 use crate::wish::{Said, Wish};
 
-/// The maximum number of the user's messages that wait for their outcome. At the limit, a new message stays in the
-/// input line.
+/// The maximum number of the user's messages that wait, have failed or have an unknown outcome. At the limit, a new
+/// message stays in the input line.
 const WAITING_MAX: usize = 256;
-/// The maximum number of messages that are kept with a failed or unknown outcome. The oldest is dropped first.
-const TROUBLES_MAX: usize = 20;
 /// The beginning of the text of a [`raft_actor::monitoring::MissingLeader`].
 const MISSING_LEADER: &str = "no leader has been known";
 const WHEEL_ROWS: usize = 3;
@@ -71,6 +72,22 @@ pub(crate) enum OwnState {
     Unknown(String),
 }
 
+impl OwnState {
+    /// Whether the message stays listed until the user dismisses it.
+    fn is_trouble(&self) -> bool {
+        matches!(self, Self::Failed(_) | Self::Unknown(_))
+    }
+}
+
+/// What has gone wrong with the latest keys in the input line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum InputProblem {
+    /// The line is full, so characters were dropped.
+    Overflow,
+    /// Enter did not send the line, so further characters begin a new row of it.
+    NotSent,
+}
+
 /// Why messages cannot be sent now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Obstacle {
@@ -108,6 +125,7 @@ pub(crate) struct App {
     pub(crate) logs: Recent,
     /// The width of the message text and the height of the history in the last frame.
     pub(crate) page: (usize, usize),
+    input_problem: Option<InputProblem>,
     changes: ChangeTracker,
     numbers: u64,
 }
@@ -131,6 +149,7 @@ impl App {
             is_ending: false,
             logs,
             page: (80, 20),
+            input_problem: None,
             changes: ChangeTracker::default(),
             numbers: 0,
         }
@@ -241,15 +260,6 @@ impl App {
             own.state = state;
         }
         self.delivered();
-
-        let is_trouble =
-            |own: &Own| matches!(own.state, OwnState::Failed(_) | OwnState::Unknown(_));
-        let troubles = self.own.iter().filter(|own| is_trouble(own)).count();
-        if troubles > TROUBLES_MAX
-            && let Some(oldest) = self.own.iter().position(is_trouble)
-        {
-            self.own.remove(oldest);
-        }
     }
 
     /// Shows the result of a command.
@@ -299,6 +309,7 @@ impl App {
         let alt = key.modifiers.contains(KeyModifiers::ALT);
 
         self.notice = None;
+        let problem = self.input_problem.take();
         match key.code {
             KeyCode::Char('c') if ctrl => return Some(Action::Quit),
             // Most terminals send the same byte for ctrl-\ and ctrl-4, and it is reported as ctrl-4.
@@ -307,12 +318,10 @@ impl App {
             KeyCode::F(1) => self.toggle(Overlay::Help),
             KeyCode::F(2) => self.toggle(Overlay::Logs),
             KeyCode::Esc => self.escape(),
-            KeyCode::Enter if alt => {
-                self.input.insert("\n");
-            }
-            KeyCode::Enter => return self.enter(),
+            KeyCode::Enter if alt => self.type_char('\n', problem),
+            KeyCode::Enter => return self.enter(problem),
             // The terminal turns enter into ctrl-j in a line that was typed before the screen opened.
-            KeyCode::Char('j') if ctrl => return self.enter(),
+            KeyCode::Char('j') if ctrl => return self.enter(problem),
             KeyCode::PageUp => self.history.scroll_up(page, columns, height),
             KeyCode::PageDown => self.history.scroll_down(page, columns),
             KeyCode::Home if ctrl => self.history.scroll_up(usize::MAX, columns, height),
@@ -336,12 +345,23 @@ impl App {
             KeyCode::Backspace => self.input.backspace(),
             KeyCode::Delete => self.input.delete(),
             // AltGr is reported as ctrl plus alt.
-            KeyCode::Char(c) if ctrl == alt => {
-                self.input.insert(c.encode_utf8(&mut [0; 4]));
-            }
+            KeyCode::Char(c) if ctrl == alt => self.type_char(c, problem),
+            KeyCode::Tab => self.type_char('\t', problem),
             _ => {}
         }
         None
+    }
+
+    fn type_char(&mut self, c: char, problem: Option<InputProblem>) {
+        if problem == Some(InputProblem::NotSent) {
+            self.input.insert("\n");
+        }
+
+        let fits = self.input.insert(c.encode_utf8(&mut [0; 4]));
+        if !fits || problem == Some(InputProblem::Overflow) {
+            self.input_problem = Some(InputProblem::Overflow);
+            self.notice = Some(describe_overflow());
+        }
     }
 
     fn toggle(&mut self, overlay: Overlay) {
@@ -355,53 +375,37 @@ impl App {
     /// Handles esc with the first step that applies: close the overlay, dismiss the messages with a failed or unknown
     /// outcome, or scroll to the newest message.
     fn escape(&mut self) {
-        let waits = |own: &Own| {
-            matches!(
-                own.state,
-                OwnState::Held | OwnState::Sending | OwnState::Committed(_)
-            )
-        };
         if self.overlay.is_some() {
             self.overlay = None;
-        } else if !self.own.iter().all(waits) {
-            self.own.retain(waits);
+        } else if self.own.iter().any(|own| own.state.is_trouble()) {
+            self.own.retain(|own| !own.state.is_trouble());
         } else {
             self.history.follow();
         }
     }
 
-    fn enter(&mut self) -> Option<Action> {
-        if self.is_ending {
-            return None;
-        }
-
-        let waiting = self
-            .own
-            .iter()
-            .filter(|own| matches!(own.state, OwnState::Held | OwnState::Sending))
-            .count();
-        let is_message = matches!(Entry::parse(self.input.text()), Entry::Message(_));
-        if is_message && waiting >= WAITING_MAX {
-            self.notice = Some(format!(
-                "not sent: {waiting} messages are still waiting to be committed. Try again later"
-            ));
+    fn enter(&mut self, problem: Option<InputProblem>) -> Option<Action> {
+        let is_cut = problem == Some(InputProblem::Overflow);
+        let needs_room = matches!(
+            Entry::parse(self.input.text()),
+            Entry::Message(_) | Entry::Unknown(_)
+        );
+        if self.is_ending || (needs_room && !self.check_room()) {
+            self.input_problem = Some(if is_cut {
+                InputProblem::Overflow
+            } else {
+                InputProblem::NotSent
+            });
             return None;
         }
 
         let line = self.input.take();
         match Entry::parse(&line) {
             Entry::Message(text) if text.trim().is_empty() => {}
-            Entry::Message(text) => {
-                self.numbers += 1;
-                self.own.push(Own {
-                    number: self.numbers,
-                    text: text.to_owned(),
-                    state: OwnState::Held,
-                });
-
-                self.overlay = None;
-                self.history.follow();
+            Entry::Message(text) if is_cut => {
+                self.add_own(text, OwnState::Failed(describe_overflow()));
             }
+            Entry::Message(text) => self.add_own(text, OwnState::Held),
             Entry::Quit => return Some(Action::Quit),
             Entry::Status => self.toggle(Overlay::Status),
             Entry::Help => self.toggle(Overlay::Help),
@@ -410,15 +414,60 @@ impl App {
                 self.notice = Some(format!("{wish}: waiting for the result…"));
                 return Some(Action::Ask(wish));
             }
-            Entry::Unknown(line) => {
-                let name = line.split_whitespace().next().unwrap_or("/");
-                self.notice = Some(command::usage(line).unwrap_or_else(|| {
-                    format!("there is no command {name}: type /help for a list, or // instead of / to send it as a message")
-                }));
-            }
+            Entry::Unknown(line) => self.reject_command(line),
         }
         None
     }
+
+    /// Returns whether another message fits into `own`, and shows a notice if it does not.
+    fn check_room(&mut self) -> bool {
+        let count = self
+            .own
+            .iter()
+            .filter(|own| !matches!(own.state, OwnState::Committed(_)))
+            .count();
+        if count < WAITING_MAX {
+            return true;
+        }
+
+        let remedy = if self.own.iter().any(|own| own.state.is_trouble()) {
+            "Press esc to dismiss those that have failed"
+        } else {
+            "Try again later"
+        };
+        self.notice = Some(format!(
+            "not sent: {count} messages are not committed yet. {remedy}"
+        ));
+        false
+    }
+
+    fn add_own(&mut self, text: &str, state: OwnState) {
+        self.numbers += 1;
+        self.own.push(Own {
+            number: self.numbers,
+            text: text.to_owned(),
+            state,
+        });
+
+        self.overlay = None;
+        self.history.follow();
+    }
+
+    /// Shows the usage of a known command. Any other line may have been meant as a message.
+    fn reject_command(&mut self, line: &str) {
+        self.notice = command::usage(line);
+        if self.notice.is_none() {
+            let name = line.split_whitespace().next().unwrap_or("/");
+            let reason = format!(
+                "there is no command {name}: type /help for a list, or // instead of / to send it. Esc removes this line"
+            );
+            self.add_own(line, OwnState::Failed(reason));
+        }
+    }
+}
+
+fn describe_overflow() -> String {
+    format!("the line is longer than {} KiB", LINE_LEN_MAX >> 10)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use crate::chat;
 /// How many lines are remembered.
 const LINES_MAX: usize = 100;
 /// The maximum length of a line, in bytes. Input beyond the limit is dropped.
-const LINE_LEN_MAX: usize = 64 << 10;
+pub(super) const LINE_LEN_MAX: usize = 64 << 10;
 
 /// A line editor.
 #[derive(Debug, Default)]

@@ -5,9 +5,10 @@
 mod emulator;
 mod terminal;
 
+use std::path::Path;
 use std::time::Duration;
 
-use test_support::free_address;
+use test_support::{free_address, free_ports};
 
 use crate::terminal::{Folder, Terminal};
 
@@ -141,9 +142,73 @@ fn ctrl_c_ends_the_wait_and_lists_the_unsent_messages() {
     let mut ann = folder.run(&format!("{} --data a", first_listed_node(2)));
     ann.wait_for("waiting for 1 node");
 
-    ann.press("hello\r\x03");
+    ann.press("hello\runfinished\x03");
     assert_eq!(ann.exit_code(), 0);
-    assert!(after_the_screen(&ann).contains("demo-chat: not sent: hello"));
+    let rest = after_the_screen(&ann);
+    assert!(rest.contains("demo-chat: not sent: hello"), "{rest}");
+    assert!(rest.contains("demo-chat: not sent: unfinished"), "{rest}");
+}
+
+#[test]
+fn a_long_paste_without_brackets_arrives_without_a_further_key() {
+    let folder = Folder::new();
+    let ann = folder.run(&format!(
+        "demo-chat lead --at {} --data a --name ann",
+        free_address()
+    ));
+    ann.wait_for("★ leader");
+
+    let line = format!("{}\r", "x".repeat(59));
+    ann.press(&format!("{}last\r", line.repeat(100)));
+    ann.wait_for("ann  last\n");
+}
+
+#[test]
+fn a_second_demo_continues_the_chat_and_says_how_to_start_afresh() {
+    let folder = Folder::new();
+    let port = free_ports(3).unwrap()[0];
+    let programs = Path::new(env!("CARGO_BIN_EXE_demo-chat")).parent().unwrap();
+    let demo = format!(
+        "RAFT_HTTP=127.0.0.1:0 CARGO_TARGET_DIR=$PWD PORT={port} PROGRAMS='{}' '{}/../scripts/demo'",
+        programs.display(),
+        env!("CARGO_MANIFEST_DIR"),
+    );
+    let say_and_quit = |mut terminal: Terminal, text: &str| {
+        terminal.press(&format!("{text}\r"));
+        let screen = terminal.wait_for(&format!("node-1  {text}\n"));
+        terminal.press("/quit\r");
+        assert_eq!(terminal.exit_code(), 0);
+        screen
+    };
+    say_and_quit(folder.run(&demo), "first run");
+
+    let second = folder.run(&demo);
+    second.wait_for(&format!("make demo FRESH=1 PORT={port}"));
+    let screen = say_and_quit(second, "second run");
+    assert!(screen.contains("first run"), "{screen}");
+
+    let fresh = folder.run(&format!("FRESH=1 {demo}"));
+    let screen = fresh.wait_for("in a browser");
+    assert!(!screen.contains("FRESH=1"), "{screen}");
+    let screen = say_and_quit(fresh, "third run");
+    assert!(!screen.contains("first run"), "{screen}");
+}
+
+#[test]
+fn a_demo_whose_first_node_has_left_says_how_to_start_afresh() {
+    let folder = Folder::new();
+    let port = free_ports(3).unwrap()[0];
+    let demo = format!("demo-chat demo --data demo --port {port} --http 127.0.0.1:0");
+    let mut first = folder.run(&demo);
+    first.press("hello\r");
+    first.wait_for("node-1  hello\n");
+    first.press("/remove 1 --force\r");
+    first.exit_code();
+
+    let mut second = folder.run(&demo);
+    assert_eq!(second.exit_code(), 3);
+    let rest = after_the_screen(&second);
+    assert!(rest.contains("start afresh, add --fresh"), "{rest}");
 }
 
 #[test]

@@ -65,8 +65,6 @@ fn lines_are_sent_and_commands_are_obeyed() {
     assert_eq!(type_line(&mut app, "/status"), None);
     assert_eq!(app.overlay, Some(Overlay::Status));
 
-    assert_eq!(type_line(&mut app, "/hepl me"), None);
-    assert!(app.notice.as_ref().unwrap().contains("/hepl:"));
     assert_eq!(type_line(&mut app, "/remove"), None);
     let notice = app.notice.as_ref().unwrap();
     assert!(notice.starts_with("usage: /remove ID"), "{notice}");
@@ -128,21 +126,66 @@ fn an_own_message_is_shown_until_it_is_history() {
 }
 
 #[test]
-fn what_went_wrong_stays_until_escape_and_is_bounded() {
+fn every_failed_message_stays_until_escape() {
     let mut app = app();
     for number in 1..100 {
         type_line(&mut app, "x");
         app.settle(number, OwnState::Unknown("why".into()));
     }
     type_line(&mut app, "y");
-    assert_eq!(app.own.len(), TROUBLES_MAX + 1);
+    assert_eq!(app.own.len(), 100);
 
     press(&mut app, KeyCode::F(2), KeyModifiers::NONE);
     press(&mut app, KeyCode::Esc, KeyModifiers::NONE);
-    assert_eq!((app.own.len(), app.overlay), (TROUBLES_MAX + 1, None));
+    assert_eq!((app.own.len(), app.overlay), (100, None));
 
     press(&mut app, KeyCode::Esc, KeyModifiers::NONE);
     assert_eq!(app.own.len(), 1);
+}
+
+#[test]
+fn failed_messages_count_towards_the_limit() {
+    let mut app = app();
+    for number in (1..).take(WAITING_MAX) {
+        type_line(&mut app, "x");
+        app.settle(number, OwnState::Failed("why".into()));
+    }
+
+    type_line(&mut app, "one more");
+    assert_eq!(app.input.text(), "one more");
+    assert!(app.notice.as_ref().unwrap().contains("esc"));
+}
+
+#[test]
+fn a_typed_line_beyond_the_limit_is_reported_instead_of_cut() {
+    let mut app = app();
+    app.status = Some(crate::status::example());
+    type_line(&mut app, &"x".repeat(70_000));
+    type_line(&mut app, "next");
+
+    assert_eq!(app.release_messages().len(), 1);
+    assert!(matches!(&app.own[0].state, OwnState::Failed(why) if why.contains("64 KiB")));
+}
+
+#[test]
+fn a_line_that_is_no_command_stays_listed_while_more_lines_follow() {
+    let mut app = app();
+    type_line(&mut app, "/usr/bin is a folder");
+    type_line(&mut app, "next");
+
+    assert_eq!(app.own[0].text, "/usr/bin is a folder");
+    assert!(
+        matches!(&app.own[0].state, OwnState::Failed(why) if why.contains("no command /usr/bin:"))
+    );
+}
+
+#[test]
+fn a_typed_tab_is_kept() {
+    let mut app = app();
+    for code in [KeyCode::Char('a'), KeyCode::Tab, KeyCode::Char('b')] {
+        press(&mut app, code, KeyModifiers::NONE);
+    }
+    assert_eq!(app.input.text(), "a\tb");
 }
 
 #[test]
@@ -154,6 +197,9 @@ fn too_many_waiting_messages_are_not_sent_and_not_lost() {
     type_line(&mut app, "one more");
     assert_eq!(app.own.len(), WAITING_MAX);
     assert_eq!(app.input.text(), "one more");
+
+    type_line(&mut app, "and another");
+    assert_eq!(app.input.text(), "one more\nand another");
 }
 
 #[test]
