@@ -112,7 +112,7 @@ demo test: setup
 	$(SUBMAKE) $@ STORE=$$store --old-file=rocksdb
 else
 # With QUICK=1, as in `docs-check`, the scripted conversation reuses the programs of `make test`.
-demo: $(STORE_SETUP) ## run three nodes, and chat on the first one (PORT=7001: the first of three ports; STORE=segments: no RocksDB)
+demo: $(STORE_SETUP) ## run three nodes, and chat on the first one (FRESH=1: delete the earlier chat; PORT=7001: the first of three ports; STORE=segments: no RocksDB)
 	@$(DEMO_ENV) if [[ -t 0 && -t 1 ]]; then \
 		$(BUILD) --bin demo-chat $(AS_FOR_TESTS); PROGRAMS=$(PROGRAMS) PORT=$(PORT) scripts/demo; \
 	else \
@@ -311,8 +311,8 @@ upgrade: programs
 .PHONY: dashboard
 dashboard: programs
 	@scripts/setup dashboard || { $(if $(QUICK),echo "SKIPPED: the dashboard's tests"; exit 0,exit 1); }; \
-	set -x; DEMO_CHAT=$(PROGRAMS)/demo-chat node --test-reporter=spec $(if $(PART),--test-name-pattern="$(PART)") \
-		tests/dashboard/tests.mjs
+	set -x; DEMO_CHAT=$(PROGRAMS)/demo-chat node --test --test-concurrency=1 --test-reporter=spec \
+		$(if $(PART),--test-name-pattern="$(PART)") tests/dashboard/tests.mjs tests/dashboard/*.test.mjs
 
 # The example on actix-web is a separate workspace.
 WEB_CHAT = $(LOCKED) --manifest-path examples/web-chat/Cargo.toml
