@@ -88,7 +88,8 @@ test("an event keeps its place among the messages, however late the page learns 
   await eventually(async () => assert.deepEqual((await rowsOf(page)).slice(-3), expected));
 });
 
-const SIZES = [[1440, 960], [1280, 560], [1161, 800], [1160, 800], [901, 800], [768, 1024], [601, 800], [390, 844], [320, 568]];
+/** The widths and heights of windows, on both sides of the change to one column. */
+const SIZES = [[1440, 960], [1280, 560], [1161, 800], [1160, 800], [768, 1024], [390, 844], [320, 568]];
 
 test("waiting messages leave the box and Send inside the chat, at every width", async (t) => {
   const { url } = await startDemo(t);

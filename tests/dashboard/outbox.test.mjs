@@ -130,7 +130,11 @@ test("cancelling a message that may have reached the node tells the outcome", as
 });
 
 test("unsent text outlasts a forgotten or revoked token, but the token does not", async (t) => {
-  const tokens = { read: "5f1c0d9e7a3b48c2a6e4", "read,write": "b83e6a17c4d0\"5f92e7a1", "write,read": "0c4e9a7d13b6f85e2d70" };
+  const tokens = {
+    read: "5f1c0d9e7a3b48c2a6e4",
+    "read,write": "b83e6a17c4d0\"5f92e7a1",
+    "write,read": "0c4e9a7d13b6f85e2d70",
+  };
   const { nodes, setTokens } = await startCluster(t, { ids: ["1"], tokens });
   const page = await open(t, nodes[0].url);
   const forget = () => page.getByRole("button", { name: "Forget token" }).click();
