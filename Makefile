@@ -308,11 +308,16 @@ upgrade: programs
 
 # Drives the page in Chromium (CHROMIUM= if it is not in PATH). Without the tools, the short form is skipped.
 # PART= selects the tests whose names match. SCREENSHOTS= is a folder for pictures of the states that the tests reach.
+# raftctl's tests that put a cluster into a condition also read the page then.
+CONDITION_TESTS = conditions:: locked:: makes_the_status_show_it
 .PHONY: dashboard
 dashboard: programs
 	@scripts/setup dashboard || { $(if $(QUICK),echo "SKIPPED: the dashboard's tests"; exit 0,exit 1); }; \
-	set -x; DEMO_CHAT=$(PROGRAMS)/demo-chat node --test --test-concurrency=1 --test-reporter=spec \
-		$(if $(PART),--test-name-pattern="$(PART)") tests/dashboard/tests.mjs tests/dashboard/*.test.mjs
+	$(if $(SKIPPED),,released=$$(scripts/released);) \
+	set -x; RELEASED=$${released:-} DEMO_CHAT=$(PROGRAMS)/demo-chat node --test --test-concurrency=1 --test-reporter=spec \
+		$(if $(PART),--test-name-pattern="$(PART)") tests/dashboard/tests.mjs tests/dashboard/*.test.mjs; \
+	DASHBOARD_READER=$(CURDIR)/tests/dashboard/read-member.mjs THREADS_PER_CORE=1 \
+		$(TEST) --test commands -- $(if $(PART),"$(PART)",$(CONDITION_TESTS))
 
 # The example on actix-web is a separate workspace.
 WEB_CHAT = $(LOCKED) --manifest-path examples/web-chat/Cargo.toml

@@ -293,7 +293,7 @@ impl Node {
         let raft = self.raft();
         async move {
             sleep(delay).await;
-            raft?.send(GetReport::local()).await.ok()?.ok()
+            raft?.send(GetReport::cluster()).await.ok()?.ok()
         }
     }
 

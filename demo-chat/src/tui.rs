@@ -10,6 +10,7 @@ mod app;
 mod changes;
 #[cfg(test)]
 mod cluster_tests;
+mod conditions;
 mod history;
 mod input;
 mod invocation;

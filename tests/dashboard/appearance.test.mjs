@@ -118,8 +118,8 @@ test("no column is cut off at any width, also with long states and an old comman
   const page = await open(t, leader.url);
   // Real members would need minutes and full disks for these values, so a real report is changed.
   const report = await call(`${leader.url}/v1/cluster`);
-  Object.assign(report.members[0], { state: "catching_up", missing_disk_bytes: 1, lag: 1_234_567 });
-  Object.assign(report.members[1], { state: "unreachable", unreachable_ms: 6_000_000 });
+  Object.assign(report.members[0], { condition: { severity: "warning", label: "stuck at entry 123456789" }, lag: 1_234_567 });
+  Object.assign(report.members[1], { condition: { severity: "critical", label: "unreachable for 100 min" } });
   report.node.subscribers[0] = { name: "search-index", position: 12_345_678, lag: 1_234_567 };
   await page.route("**/v1/cluster", (route) => route.fulfill({ json: report }));
   // The time of a command from another day includes its date.

@@ -16,7 +16,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 /** The limit of every wait. It is generous, because the machine may be busy. */
 export const TIMEOUT_MS = 60_000;
 
-const DEMO_CHAT = process.env.DEMO_CHAT ?? "target/debug/demo-chat";
+export const DEMO_CHAT = process.env.DEMO_CHAT ?? "target/debug/demo-chat";
 const folder = mkdtempSync(join(tmpdir(), "raft-dashboard-"));
 /** @type {Set<Program>} */
 const running = new Set();
@@ -67,8 +67,8 @@ export class Program {
   errors = "";
 
   /** @param {string[]} args */
-  constructor(args) {
-    this.child = spawn(DEMO_CHAT, args, { detached: true });
+  constructor(args, path = DEMO_CHAT) {
+    this.child = spawn(path, args, { detached: true });
     this.exited = once(this.child, "exit");
     this.child.stdout.setEncoding("utf8").on("data", (text) => (this.output += text));
     this.child.stderr.setEncoding("utf8").on("data", (text) => (this.errors += text));
@@ -120,12 +120,14 @@ export class Node {
    * @param {number} port The port of the HTTP server.
    * @param {string[]} args
    */
-  constructor(id, port, args) {
+  constructor(id, port, args, path = DEMO_CHAT) {
     this.id = id;
     this.port = port;
     this.url = `http://127.0.0.1:${port}`;
-    this.args = ["node", "--id", id, "--plain", "--data", newFolder(), "--http", `127.0.0.1:${port}`, ...args];
-    this.program = new Program(this.args);
+    this.path = path;
+    this.data = newFolder();
+    this.args = ["node", "--id", id, "--plain", "--data", this.data, "--http", `127.0.0.1:${port}`, ...args];
+    this.program = new Program(this.args, path);
   }
 
   kill() {
@@ -133,7 +135,7 @@ export class Node {
   }
 
   restart() {
-    this.program = new Program(this.args);
+    this.program = new Program(this.args, this.path);
   }
 }
 

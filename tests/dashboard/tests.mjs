@@ -338,14 +338,15 @@ test("the actions disappear when a token loses the right to administer", async (
   assert.equal(await page.getByRole("button", { name: /^Actions for node/ }).count(), 0);
 });
 
-test("the page shows a tie, an outvoted member, and the name, version, labels and database size", async (t) => {
+test("the page shows a tie, and the name, version, labels and database size", async (t) => {
   const { leader } = await startCluster(t);
   const page = await open(t, leader.url);
   // The chat has no database that could be edited, so a real report is changed.
   const report = await call(`${leader.url}/v1/cluster`);
   const summary = "At entry 9, the replicas differ in `<b class=x>accounts</b>`: nodes 1, 2 (unconfirmed) against node 3.";
   report.comparison = { verdict: "tie", summary };
-  Object.assign(report.node, { replicas_differ: true, cluster_name: "shop", database_bytes: 5 << 20 });
+  report.severity = "warning";
+  Object.assign(report.node, { cluster_name: "shop", database_bytes: 5 << 20 });
   report.node.versions.machine = 3;
   report.members[0].labels.zone = "north";
   await page.route("**/v1/cluster", (route) => route.fulfill({ json: report }));
@@ -356,10 +357,6 @@ test("the page shows a tie, an outvoted member, and the name, version, labels an
   await waitForText(page, "#members tr[data-node='1']", /zone=north/);
   await waitForText(page, "#disk", /Database\s+5 MiB/);
 
-  report.members[2].in_minority = true;
-  await waitForText(page, "#members tr[data-node='3'] .tag.warn", /^State differs$/);
-  report.members[2].outvoted = true;
-  await waitForText(page, "#members tr[data-node='3'] .tag.warn", /^Outvoted$/);
   await checkAppearance(page, "differ");
   await page.setViewportSize(PHONE);
   await eventually(() => checkAppearance(page, "differ-phone"));
@@ -372,7 +369,7 @@ test("thirty members fit", async (t) => {
   const report = await call(`${nodes[0].url}/v1/cluster`);
   for (let id = 2; id <= 30; id++) {
     const votes = id <= 5, state = id % 9 ? "healthy" : "unreachable";
-    report.members.push({ ...report.members[0], id: String(id), role: votes ? "voter" : "learner", votes, state });
+    report.members.push({ ...report.members[0], id: String(id), role: votes ? "voter" : "learner", votes, state, condition: null });
   }
   report.tolerance = { voters: 5, healthy: 5, needed: 3, can_fail: 2 };
   await page.route("**/v1/cluster", (route) => route.fulfill({ json: report }));

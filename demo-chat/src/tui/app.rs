@@ -8,6 +8,7 @@ use raft_actor::monitoring::{MissingLeader, NodeStatus, Phase, UnhealthyReason};
 use raft_actor::{ClusterReport, NodeId};
 
 use super::changes::ChangeTracker;
+use super::conditions::Conditions;
 use super::history::History;
 use super::input::{Input, LINE_LEN_MAX};
 use super::majority::Majority;
@@ -125,6 +126,7 @@ pub(crate) struct App {
     pub(crate) logs: Recent,
     /// The width of the message text and the height of the history in the last frame.
     pub(crate) page: (usize, usize),
+    pub(crate) conditions: Conditions,
     input_problem: Option<InputProblem>,
     changes: ChangeTracker,
     numbers: u64,
@@ -149,13 +151,14 @@ impl App {
             is_ending: false,
             logs,
             page: (80, 20),
+            conditions: Conditions::default(),
             input_problem: None,
             changes: ChangeTracker::default(),
             numbers: 0,
         }
     }
 
-    /// Records the names of the members and the status of the node.
+    /// Records the names and the conditions of the members, and the status of the node.
     pub(crate) fn set_report(&mut self, report: ClusterReport) {
         let mut status = report.status;
         for member in &report.members {
@@ -173,6 +176,8 @@ impl App {
             }
         }
 
+        self.conditions =
+            Conditions::new(report.members.into_iter().map(|it| (it.id, it.condition)));
         self.missing_leader = report.health.missing_leader;
         self.set_status(status);
     }

@@ -1,10 +1,11 @@
 //! Tests what the screen says about the cluster while its nodes come and go.
 
 use raft_actor::members::Configuration;
-use raft_actor::monitoring::{NodeStatus, Phase};
+use raft_actor::monitoring::{ConditionKind, MemberCondition, NodeStatus, Phase, Severity};
 use raft_actor::{LogIndex, NodeId, Term};
 
 use super::app::App;
+use super::conditions::Conditions;
 use super::view_tests::{app, draw, say, send};
 use crate::chat::Message;
 use crate::remote::Connection;
@@ -248,4 +249,27 @@ fn a_client_holds_its_messages_until_it_is_connected() {
 
     app.connection = Some(Connection::Connected { url: String::new() });
     assert_eq!(app.release_messages(), [(1, "hello".into())]);
+}
+
+#[test]
+fn a_member_with_another_secret_is_shown_in_the_words_of_the_node_and_needs_no_restart() {
+    let mut condition = MemberCondition::default();
+    condition.kind = ConditionKind::OtherSecret;
+    condition.severity = Severity::Critical;
+    condition.label = "another secret".to_owned();
+    condition.text = "Node 3 has another secret".to_owned();
+    condition.remedy = Some("correct it".to_owned());
+
+    let mut app = app();
+    app.set_status(status(3, &[3], Some(2), 3));
+    app.conditions = Conditions::new([(NodeId(3), condition)]);
+
+    let rows = draw(&mut app, 80, 24);
+    assert!(rows[1].contains(" another secret"), "{rows:#?}");
+    let screen = rows.concat();
+    assert!(
+        screen.contains("Node 3 has another secret: correct it."),
+        "{rows:#?}"
+    );
+    assert!(!screen.contains("Restart"), "{rows:#?}");
 }

@@ -106,7 +106,7 @@ pub(crate) fn draw(buffer: &mut Buffer, app: &mut App) -> Option<Position> {
         .style(BAR)
         .render(header, buffer);
     if let Some(status) = &app.status {
-        Paragraph::new(members_line(status, &app.names, members.width)).render(members, buffer);
+        Paragraph::new(members_line(status, app, members.width)).render(members, buffer);
     }
     if let Some(Connection::Lost { reason }) = &app.connection {
         let reason = wrap::cut(&format!(" {}", crate::chat::one_line(reason)), columns);
@@ -179,17 +179,22 @@ fn verdict_rows(app: &App, columns: usize, height: usize) -> Vec<Line<'static>> 
     if let Some(refusal) = app.refusal() {
         return paragraph(&refusal.to_string(), BAD, columns);
     }
-    let Some(majority) = app.status.as_ref().and_then(Majority::of) else {
-        return Vec::new();
-    };
-    let Some(verdict) = majority.verdict() else {
-        return Vec::new();
-    };
 
-    let is_lost = majority.shortfall() > 0;
-    let mut rows = paragraph(&verdict, if is_lost { BAD } else { WARN }, columns);
-    if is_lost || height >= MIN_HEIGHT_FOR_ADVICE {
-        let advice = majority.advice(&app.names, app.demo_url.is_some());
+    let majority = app.status.as_ref().and_then(Majority::of);
+    let is_lost = majority.as_ref().is_some_and(|it| it.shortfall() > 0);
+    let mut rows = Vec::new();
+    let mut advice = app.conditions.advice();
+    if let Some(majority) = majority
+        && let Some(verdict) = majority.verdict()
+    {
+        rows = paragraph(&verdict, if is_lost { BAD } else { WARN }, columns);
+        // A restart would not help a node that has another secret, for example.
+        advice.get_or_insert_with(|| majority.advice(&app.names, app.demo_url.is_some()));
+    }
+
+    if let Some(advice) = advice
+        && (is_lost || height >= MIN_HEIGHT_FOR_ADVICE)
+    {
         rows.extend(paragraph(&advice, PLAIN, columns));
     }
     rows

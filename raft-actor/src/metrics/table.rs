@@ -150,7 +150,7 @@ metrics! {
          refused, timed_out (before they could start), deposed (the node is no longer the leader, and the next one \
          knows the result)";
     "raft_refused_total": Counter, Count, ["what", "reason"],
-        "rejected input from other hosts; what is connection (refused, or broken during the handshake), frame \
+        "rejected input from other hosts; what is connection (refused; a port check does not count), frame \
          (invalid), message (one that only a faulty node sends), snapshot, or refusal (the other host refused this \
          node with an invalid reply)";
     "raft_peer_connected": Gauge, Count, ["peer"] => peer.connected,

@@ -10,7 +10,8 @@
  * @typedef {{ severity: string, label: string, text: string }} Condition
  * @typedef {{ kind: string, urgency: string, text: string }} Warning
  * @typedef {{ id: string, address: string, role: string, votes: boolean, state: string, reason: string?,
- *   condition?: Condition, warnings?: Warning[] | null, lag: number?, round_trip_ms: number?, url: string?, disk_sync_ms: number?,
+ *   condition?: Condition, warnings?: Warning[] | null, unreachable_ms: number?,
+ *   lag: number?, round_trip_ms: number?, url: string?, disk_sync_ms: number?,
  *   snapshot_received_bytes: number?, snapshot_total_bytes: number?, latency_counts: number[],
  *   labels: Record<string, string>, age_ms: number? }} Member
  * @typedef {{ id: string, cluster: string?, leader: string?, missing_leader: string?, term: number, applied: number,

@@ -323,7 +323,7 @@ async fn transfer_leadership(
 
 /// Take a snapshot on this node
 ///
-/// The response comes when the snapshot is on disk. The node then removes old log entries.
+/// The response comes when the snapshot is on disk. The log keeps all entries that the node's settings require.
 #[utoipa::path(
     post,
     path = "/v1/node/snapshot",

@@ -35,8 +35,8 @@ wire_types! {
         pub done_below: Option<u64>,
         /// Lets a client send this batch before the previous one is answered, without changing their order. Give the last
         /// sequence number of the previous batch, or 0 if there is none. All commands must then have proposal ids of one
-        /// session. If the node has neither accepted nor applied that proposal within 500 ms, it refuses this batch as
-        /// `busy`.
+        /// session. If the node has not accepted that proposal and the cluster has not committed it within 500 ms, the node
+        /// refuses this batch as `busy`.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub after: Option<u64>,
         /// At most 1,024 commands.

@@ -120,6 +120,9 @@ impl Cluster {
                 .ok_or(format!("{status:?}"))
         });
         cluster.apply("first");
+        for id in 1..=3 {
+            cluster.wait_until_applied(id);
+        }
         cluster
     }
 
@@ -171,6 +174,12 @@ impl Cluster {
         let command = raft_actor::Propose::of(&command).unwrap();
         let committed = self.runtime.block_on(self.node(1).propose(command));
         committed.unwrap().index
+    }
+
+    /// Waits until node `id` has applied all committed commands.
+    pub(super) fn wait_until_applied(&self, id: u64) {
+        let read = self.node(id).read(|_: &Machine| ());
+        self.runtime.block_on(read).unwrap();
     }
 
     /// Expects a condition of node 3, with only the URL of node 2, a follower.

@@ -5,8 +5,9 @@ mod views;
 
 use std::fs;
 use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 
-use raft_actor::{MemoryDisk, NodeId, Position};
+use raft_actor::{MemoryDisk, NodeId, Position, SnapshotPolicy};
 use test_support::write_private;
 
 use self::cluster::Cluster;
@@ -122,12 +123,6 @@ fn a_certificate_from_another_ca_is_named() {
 #[test]
 fn an_apply_that_hangs_is_named_with_its_entry() {
     let cluster = Cluster::start();
-    cluster
-        .runtime
-        .block_on(cluster.node(3).read_index())
-        .unwrap();
-    cluster.expect("healthy", "healthy");
-
     cluster.faults(3).hangs.store(true, SeqCst);
     let index = cluster.apply("hangs");
     cluster.apply("waits");
@@ -158,8 +153,20 @@ fn a_read_that_hangs_is_not_blamed_on_a_command() {
 }
 
 #[test]
-fn a_stuck_subscriber_is_named_with_its_cursor() {
+fn a_stuck_subscriber_is_named_with_its_cursor_and_a_slow_one_is_not() {
     let cluster = Cluster::start();
+    for _ in 0..100 {
+        cluster.apply("one batch");
+    }
+
+    let subscribe = cluster.node(1).updates(Position::Cursor("slow".to_owned()));
+    let mut updates = cluster.runtime.block_on(subscribe).unwrap();
+    cluster.runtime.spawn(async move {
+        while updates.recv().await.is_ok() {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    });
+
     let subscribe = cluster
         .node(3)
         .updates(Position::Cursor("mailer".to_owned()));
@@ -170,6 +177,7 @@ fn a_stuck_subscriber_is_named_with_its_cursor() {
         status.contains("the cursor \"mailer\" has been stuck at entry "),
         "{status}"
     );
+    assert!(!status.contains("\"slow\""), "{status}");
 }
 
 #[test]
@@ -199,20 +207,29 @@ fn a_disk_that_hangs_is_named() {
 fn a_snapshot_shows_its_progress_and_its_restore_causes_no_warning() {
     const RATE: u64 = 128 << 10;
     let mut cluster = Cluster::start_with(|config, _| {
+        let policy = SnapshotPolicy {
+            margin_entries: 0,
+            ..SnapshotPolicy::default()
+        };
         config
             .max_snapshot_bytes_per_second(RATE)
-            .snapshot_margin_bytes(1 << 20)
-            .retention(0)
+            .snapshots(policy)
+            .keep_log(Duration::ZERO)
     });
     cluster.stop(3);
+
+    // The leader keeps entries for a follower that has answered recently.
+    eventually(|| {
+        let members = cluster.runtime.block_on(cluster.node(1).members());
+        let members = members.map_err(|it| it.to_string())?.members;
+        let is_offline = members[2].progress.as_ref().is_some_and(|it| !it.active);
+        is_offline.then_some(()).ok_or(format!("{members:?}"))
+    });
     for _ in 0..20 {
         cluster.apply(&"x".repeat(RATE as usize));
     }
     for id in [1, 2] {
-        cluster
-            .runtime
-            .block_on(cluster.node(id).read_index())
-            .unwrap();
+        cluster.wait_until_applied(id);
         assert_eq!(told(&["--node", cluster.url(id), "snapshot"]).0, 0);
     }
 
@@ -239,10 +256,10 @@ fn a_node_with_other_responses_is_outvoted() {
     let mut cluster = Cluster::start();
     cluster.faults(3).response.store(7, SeqCst);
     cluster.apply("differs");
-    cluster.expect("outvoted", "outvoted");
-
-    cluster.stop(3);
     cluster.expect("unreachable", "stopped, outvoted");
+
+    cluster.restart(3, |config| config);
+    cluster.expect("outvoted", "outvoted");
 }
 
 #[test]

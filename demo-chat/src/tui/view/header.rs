@@ -9,7 +9,6 @@ use super::{BAD, DIM, GOOD, PLAIN, WARN, name_style};
 use crate::chat::one_line;
 use crate::remote::Connection;
 use crate::tui::app::{App, Obstacle};
-use crate::tui::names::Names;
 use crate::tui::wrap;
 
 /// The maximum width of a name in the short list of members, in columns.
@@ -94,20 +93,20 @@ enum Detail {
     Name,
     /// Also the word `learner`.
     Role,
-    /// `● bob (node 2) ★`, with the words `learner` and `offline`.
+    /// `● bob (node 2) ★`, with the word `learner`, and `offline` or the member's condition.
     Words,
     /// Also the address, and which member is this node.
     Address,
 }
 
 /// Lists all members on one line, with as much detail as fits in `columns`.
-pub(super) fn members_line(status: &NodeStatus, names: &Names, columns: u16) -> Line<'static> {
+pub(super) fn members_line(status: &NodeStatus, app: &App, columns: u16) -> Line<'static> {
     let line = |detail| {
         let gap = if detail >= Detail::Words { "   " } else { " " };
         let mut line = Line::default();
         for member in &status.members {
             line.push_span(if line.spans.is_empty() { " " } else { gap });
-            line.extend(member_spans(member, status, names, detail));
+            line.extend(member_spans(member, status, app, detail));
         }
         line
     };
@@ -122,14 +121,16 @@ pub(super) fn members_line(status: &NodeStatus, names: &Names, columns: u16) -> 
 fn member_spans(
     member: &MemberStatus,
     status: &NodeStatus,
-    names: &Names,
+    app: &App,
     detail: Detail,
 ) -> Vec<Span<'static>> {
     let id = member.id;
+    let names = &app.names;
+    let condition = app.conditions.label(id);
     let has_words = detail >= Detail::Words;
 
     let dot = if member.connected {
-        Span::styled("●", GOOD)
+        Span::styled("●", if condition.is_some() { WARN } else { GOOD })
     } else {
         Span::styled("○", BAD)
     };
@@ -156,7 +157,9 @@ fn member_spans(
     {
         spans.push(Span::styled(" learner", DIM));
     }
-    if has_words && !member.connected {
+    if has_words && let Some(condition) = condition {
+        spans.push(Span::styled(format!(" {condition}"), WARN));
+    } else if has_words && !member.connected {
         spans.push(Span::styled(" offline", BAD));
     }
     if detail == Detail::Address && id == status.id {

@@ -92,21 +92,27 @@ async fn a_handler_that_hangs_causes_a_warning_until_the_subscription_is_cancell
     assert_eq!(warning_after(&delivery, 30).await, None);
 }
 
-#[actix::test]
-async fn only_progress_resets_the_time_and_a_new_subscription_does_not() {
-    for (next_hang, expected) in [(5, Some(("printer".to_owned(), 5))), (9, None)] {
-        let delivery = with_twenty_entries();
-        let subscription = subscribe(&delivery, 5).await;
-        assert_eq!(warning_after(&delivery, 15).await, None);
-        subscription.cancel();
-        subscription.ended().await;
+/// Lets a subscriber hang at the entry 5 for 15 s, and its successor at `next_hang` for as long. Returns the warning.
+async fn warning_after_two_subscribers(next_hang: u64) -> Option<(String, u64)> {
+    let delivery = with_twenty_entries();
+    let subscription = subscribe(&delivery, 5).await;
+    assert_eq!(warning_after(&delivery, 15).await, None);
+    subscription.cancel();
+    subscription.ended().await;
 
-        // The second subscription has not even sent its first event if it hangs at the same one.
-        let subscription = subscribe(&delivery, next_hang).await;
-        assert_eq!(warning_after(&delivery, 15).await, expected);
-        subscription.cancel();
-        subscription.ended().await;
-    }
+    subscribe(&delivery, next_hang).await;
+    warning_after(&delivery, 15).await
+}
+
+#[actix::test]
+async fn a_new_subscription_that_makes_no_progress_does_not_reset_the_time() {
+    let warning = warning_after_two_subscribers(5).await;
+    assert_eq!(warning, Some(("printer".to_owned(), 5)));
+}
+
+#[actix::test]
+async fn progress_resets_the_time() {
+    assert_eq!(warning_after_two_subscribers(9).await, None);
 }
 
 #[actix::test]

@@ -89,7 +89,6 @@ async fn an_operator_can_replace_the_state_that_has_lost_a_value() {
     assert_does_not_serve(&nodes[2]).await;
     wait_until("the condition", async || {
         let report = nodes[0].report().await.unwrap();
-        eprintln!("{:?}", report.members[2].condition);
         report.members[2].condition.label == "state in doubt"
     })
     .await;
