@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use raft_core::LogIndex;
+use raft_core::{LogId, LogIndex};
 use tokio::time::sleep;
 
 use super::{MAX_READ_ATTEMPTS, StopReason, Subscription};
@@ -14,64 +14,113 @@ use crate::message::Destination;
 use crate::subscriptions::SnapshotReader;
 use crate::{Compacted, SubscriptionEnd, UpdateBatch};
 
+/// How often a subscription checks whether the snapshot that it waits for exists.
+const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// What can take the place of the removed entries at the moment.
+enum Replacement {
+    /// The subscriber receives `compacted` in place of the entries up to `last`.
+    Ready {
+        compacted: Compacted,
+        last: LogIndex,
+    },
+    /// The subscriber accepts no replacement, or the snapshot has no state.
+    Impossible,
+    /// `LogReads` has reported that the log begins later, but this actor has not received the id of the snapshot that
+    /// covers the removed entries yet. An older snapshot would repeat entries, or leave a gap.
+    SnapshotUnknown,
+    /// The snapshot is only a checkpoint, so the node must take a full one.
+    OnlyCheckpoint,
+    /// A newer snapshot has just replaced this one, or is about to because this one is damaged.
+    SnapshotUnreadable { why: String },
+}
+
 impl Subscription {
-    /// Delivers the snapshot that replaces the removed entries, or reports the gap if there is no state machine.
+    /// Delivers the snapshot that replaces the removed entries, or reports the gap if there is no state machine. If this
+    /// has to wait for a snapshot, it delivers nothing, and the caller tries again.
     pub(super) async fn skip_compacted(&mut self) -> Result<(), StopReason> {
-        let (first, last) = self.log.log_start.get();
+        let (first, snapshot) = self.log.log_start.get();
+
+        match self.find_replacement(first, snapshot) {
+            Replacement::Ready { compacted, last } => self.send_compacted(compacted, last),
+            Replacement::Impossible => return Err(SubscriptionEnd::Compacted { first }.into()),
+            Replacement::SnapshotUnknown => sleep(SNAPSHOT_POLL_INTERVAL).await,
+            Replacement::OnlyCheckpoint => self.wait_for_full_snapshot(snapshot).await,
+            Replacement::SnapshotUnreadable { why } => {
+                tracing::debug!(last = %snapshot, "a subscriber waits for a readable snapshot: {why}");
+                self.wait_for_readable_snapshot(snapshot).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Decides what replaces the entries before `first`. The node's snapshot ends at the entry `snapshot`.
+    fn find_replacement(&self, first: LogIndex, snapshot: LogId) -> Replacement {
         if self.compaction_recipient.is_none() && !self.wants_updates() {
-            return Err(SubscriptionEnd::Compacted { first }.into());
+            return Replacement::Impossible;
         }
 
         let from = self.next_index;
         if !self.log.replica.borrow().has_machine() {
-            self.send_compacted(Compacted::Gap { from, first }, first.prev());
-            return Ok(());
+            return Replacement::Ready {
+                compacted: Compacted::Gap { from, first },
+                last: first.prev(),
+            };
         }
-
-        if last.index.next() < first || last.index < from {
-            // `LogReads` has reported that the log begins later, but this actor has not received the id of the snapshot
-            // that covers the removed entries yet. An older snapshot would repeat entries, or leave a gap.
-            sleep(Duration::from_millis(10)).await;
-            return Ok(());
+        if snapshot.index.next() < first || snapshot.index < from {
+            return Replacement::SnapshotUnknown;
         }
 
         // Opening the file is quick. The subscriber then reads the file on its own thread.
-        let (reading, versions) = match snapshot_file::open(self.log.snapshots.as_ref(), last) {
-            Ok(opened) if opened.kind == SnapshotKind::Checkpoint => {
-                drop(opened);
-                while self.log.log_start.get().1 == last {
-                    self.log.is_snapshot_wanted.set(true);
-                    sleep(Duration::from_millis(10)).await;
-                }
-                return Ok(());
-            }
-            Ok(opened) => (opened.machine_reader, opened.ledger.versions()),
-            // A newer snapshot has just replaced this one, or is about to because this one is damaged.
-            Err(why) => {
-                tracing::debug!(%last, "a subscriber waits for a readable snapshot: {why}");
-                for _ in 0..MAX_READ_ATTEMPTS {
-                    sleep(READ_RETRY_DELAY).await;
-                    let is_replaced = self.log.log_start.get().1 != last;
-                    if is_replaced || snapshot_file::open(self.log.snapshots.as_ref(), last).is_ok()
-                    {
-                        return Ok(());
-                    }
-                }
-                return Err(SubscriptionEnd::Damaged { next: from }.into());
-            }
+        let opened = match snapshot_file::open(self.log.snapshots.as_ref(), snapshot) {
+            Ok(opened) => opened,
+            Err(why) => return Replacement::SnapshotUnreadable { why },
         };
-        let Some(reading) = reading else {
-            return Err(SubscriptionEnd::Compacted { first }.into());
+        if opened.kind == SnapshotKind::Checkpoint {
+            return Replacement::OnlyCheckpoint;
+        }
+        let Some(reading) = opened.machine_reader else {
+            return Replacement::Impossible;
         };
 
-        let snapshot = SnapshotReader {
-            last,
-            versions,
+        let reader = SnapshotReader {
+            last: snapshot,
+            versions: opened.ledger.versions(),
             reading,
             tasks: self.log.replica.borrow().task_spawner(),
         };
-        self.send_compacted(Compacted::Snapshot(snapshot), last.index);
-        Ok(())
+        Replacement::Ready {
+            compacted: Compacted::Snapshot(reader),
+            last: snapshot.index,
+        }
+    }
+
+    /// Asks the node for a full snapshot, until another snapshot has replaced `checkpoint`.
+    async fn wait_for_full_snapshot(&self, checkpoint: LogId) {
+        while !self.is_replaced(checkpoint) {
+            self.log.is_snapshot_wanted.set(true);
+            sleep(SNAPSHOT_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until `snapshot` is replaced or can be opened, for at most [`MAX_READ_ATTEMPTS`].
+    async fn wait_for_readable_snapshot(&self, snapshot: LogId) -> Result<(), SubscriptionEnd> {
+        let snapshots = self.log.snapshots.as_ref();
+        for _ in 0..MAX_READ_ATTEMPTS {
+            sleep(READ_RETRY_DELAY).await;
+            if self.is_replaced(snapshot) || snapshot_file::open(snapshots, snapshot).is_ok() {
+                return Ok(());
+            }
+        }
+
+        Err(SubscriptionEnd::Damaged {
+            next: self.next_index,
+        })
+    }
+
+    fn is_replaced(&self, snapshot: LogId) -> bool {
+        let (_, newest) = self.log.log_start.get();
+        newest != snapshot
     }
 
     /// Sends `compacted` in place of the entries up to `last`.
