@@ -51,11 +51,11 @@ pub(crate) enum Command {
     /// node keeps it for five minutes, so stop the node if you need more time. Without a state machine, a snapshot has none of
     /// the commands that it replaces.
     Snapshot {
-        /// Remove all old entries from the log of every member, so that new nodes start from a snapshot.
+        /// Remove all commands from the log of every member, so that new nodes start from a snapshot.
         ///
         /// This deletes history, so make a backup before and after. List the URLs of all members. The command compares
-        /// the replicas, and refuses unless the members are healthy, the replicas are equal, and all cursors catch up
-        /// within 10 s. It needs the permissions `admin` and `read`.
+        /// the replicas, and refuses unless the members are healthy, the replicas are equal, and all cursors have every
+        /// command within 10 s. It needs the permissions `admin` and `read`.
         #[arg(long)]
         shorten_log: bool,
         /// Carry out --shorten-log. Without --yes, it only says what would happen.

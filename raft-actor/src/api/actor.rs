@@ -32,7 +32,7 @@ use crate::members::{
 };
 use crate::message::reply::DeferredReply;
 use crate::messages::{
-    AdvertiseUrl, GetHealth, GetReport, GetStatus, ReadIndex, ShortenLog, TakeSnapshot, Watch,
+    AdvertiseUrl, GetHealth, GetReport, GetStatus, ReadIndex, TakeSnapshot, Watch,
 };
 use crate::metrics::{Counter, Registry};
 use crate::monitoring::{NodeStatus, Phase};
@@ -199,7 +199,6 @@ pub(crate) use forward;
 
 forward! {
     TakeSnapshot => node, Err(SnapshotError::NodeEnded);
-    ShortenLog => node, Err(SnapshotError::NodeEnded.into());
     Invite => node, Err(MembershipError::NodeEnded);
     ChangeMembership => node, Err(MembershipError::NodeEnded);
     TransferLeadership => node, Err(MembershipError::NodeEnded);

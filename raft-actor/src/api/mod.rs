@@ -8,6 +8,7 @@ pub(crate) mod dry_run;
 pub(crate) mod handle;
 pub(crate) mod metrics;
 mod proposals;
+mod shorten_log;
 pub(crate) mod start;
 mod stop;
 pub(crate) mod subscriptions;

@@ -53,6 +53,8 @@ pub(crate) struct Replica {
     pub(super) is_halted: bool,
     /// The last entry of the log when this process started.
     pub(crate) last_at_start: LogId,
+    /// See [`ApplyProgress::last_command`].
+    last_command: LogIndex,
     /// The state machine's next deadline, as of the last call to the state machine.
     deadline_ms: Option<u64>,
     /// The refusal of the timer's last call.
@@ -103,6 +105,7 @@ impl Replica {
             compares_responses: true,
             is_halted: false,
             last_at_start: LogId::ZERO,
+            last_command: LogIndex::ZERO,
             deadline_ms: None,
             timer_error: None,
             clock_ms: 0,
@@ -278,6 +281,7 @@ impl Replica {
             term: self.last_applied().term,
             log_time_ms: self.ledger.log_time_ms(),
             versions: self.ledger.versions(),
+            last_command: self.last_command,
             timer_due_ms: self.timer_due_ms(),
             supported: self.supported,
             is_waiting_for_upgrade: self.is_waiting_for_upgrade(),

@@ -60,6 +60,8 @@ pub(crate) struct ApplyProgress {
     pub(crate) term: Term,
     pub(crate) log_time_ms: u64,
     pub(crate) versions: Versions,
+    /// The last command that the state machine has applied and not refused since this process started, or 0.
+    pub(crate) last_command: LogIndex,
     /// The log time at which the state machine's timer fires next.
     pub(crate) timer_due_ms: Option<u64>,
     /// The highest versions that the application supports.

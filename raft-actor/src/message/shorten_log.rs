@@ -5,9 +5,12 @@ use raft_core::LogIndex;
 
 use crate::errors::SnapshotError;
 
-/// Removes the entries up to an index from this node's log, whatever [`keep_log`](crate::Config::keep_log) and the
-/// [margin](crate::SnapshotPolicy::margin_entries) say. The node takes a snapshot for that. The response comes when the
-/// shorter log is on disk, or at once if the entries are already gone. The node continues if you stop waiting.
+/// Removes the commands up to an index from this node's log, whatever [`keep_log`](crate::Config::keep_log) and the
+/// [margin](crate::SnapshotPolicy::margin_entries) say. The node takes a snapshot that covers this index. The response comes
+/// when the shorter log is on disk, or at once if the commands are already gone. The node continues if you stop waiting.
+///
+/// The entries after the last of these commands stay: internal entries, timers and refused commands. So a subscriber that
+/// has every applied command can continue, and its cursor does not block the request.
 ///
 /// **This deletes history.** Subscribers cannot receive the removed commands any more, and you can undo them only
 /// with a backup that has them. It does not erase data, because files and free database pages can still contain deleted values.
@@ -20,15 +23,18 @@ use crate::errors::SnapshotError;
 #[non_exhaustive]
 pub struct ShortenLog {
     pub(crate) through: LogIndex,
+    /// The entry after which the log begins. `RaftActor` lowers it from `through` to the last applied command.
+    pub(crate) last_removed: LogIndex,
     pub(crate) is_dry_run: bool,
 }
 
 impl ShortenLog {
-    /// Removes the entries up to and including `index`.
+    /// Removes the commands up to and including `index`.
     #[must_use]
     pub fn through(index: LogIndex) -> Self {
         Self {
             through: index,
+            last_removed: index,
             is_dry_run: false,
         }
     }
@@ -61,10 +67,10 @@ pub enum ShortenLogError {
         /// The last entry that the node has applied.
         applied: LogIndex,
     },
-    /// A named cursor still needs some of the entries.
+    /// A named cursor still needs some of the commands.
     #[error(
-        "the cursor {name:?} is only at entry {position}: let its subscriber catch up, or delete the cursor with \
-         `ForgetCursor`"
+        "the cursor {name:?} is only at entry {position}: let its subscriber catch up. If you no longer need the cursor, \
+         run `raftctl cursors --forget {name:?}`, or send `ForgetCursor`"
     )]
     #[non_exhaustive]
     CursorBehind {

@@ -359,7 +359,8 @@ async fn take_snapshot(
 ///
 /// This deletes history: subscribers cannot receive the removed commands any more. The node takes a snapshot, and
 /// responds when its shorter log is on disk. It refuses with 409 if it has no state machine, if it knows that the replicas
-/// differ, or if it or one of its cursors has not reached the entry.
+/// differ, if it has not reached the entry, or if one of its cursors lacks a command. The entries after the last removed
+/// command stay, so a client that has every command can continue.
 ///
 /// First check that all members are healthy, and take `through` from a comparison that has found the replicas equal. Then
 /// send the request to every member. `raftctl snapshot --shorten-log` does all of that.
@@ -368,7 +369,7 @@ async fn take_snapshot(
     path = "/v1/node/shorten-log",
     params(DryRunParameter),
     request_body = ShortenLog,
-    responses((status = 200, description = "The entries are gone, or a dry run has found no obstacle", body = LogShortened)),
+    responses((status = 200, description = "The commands are gone, or a dry run has found no obstacle", body = LogShortened)),
 )]
 async fn shorten_log(
     node: Node,
@@ -385,11 +386,20 @@ async fn shorten_log(
 
     // A node that has stopped meanwhile has still done what was asked.
     let status = node.raft.status().await;
-    let log_start = status.map_or(0, |status| status.log_start.0);
-    let first = log_start.max(through).saturating_add(1);
+    let log_start = status.map_or(through, |status| status.log_start.0);
+    let last_removed = if dry_run {
+        log_start.max(through)
+    } else {
+        log_start
+    };
+    let first = last_removed.saturating_add(1);
 
-    let begins = if dry_run { "would begin" } else { "begins" };
-    let summary = format!("The log of node {} {begins} at entry {first}.", node.id);
+    let begins = if dry_run {
+        "would begin at or before"
+    } else {
+        "begins at"
+    };
+    let summary = format!("The log of node {} {begins} entry {first}.", node.id);
     Ok(Reply(LogShortened {
         dry_run,
         first,

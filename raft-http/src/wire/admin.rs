@@ -120,7 +120,7 @@ wire_types! {
     /// The body of `POST /v1/node/shorten-log`.
     #[serde(deny_unknown_fields)]
     pub struct ShortenLog {
-        /// The index of the last entry to remove.
+        /// The index up to which the commands are removed. The entries after the last of these commands stay.
         pub through: u64,
     }
 
@@ -128,7 +128,7 @@ wire_types! {
     pub struct LogShortened {
         /// Whether this is only a preview.
         pub dry_run: bool,
-        /// The index of the first entry that the node's log has afterwards.
+        /// The index of the first entry that the node's log has afterwards. After a dry run, the log can begin earlier.
         pub first: u64,
         /// One sentence for people.
         pub summary: String,

@@ -26,6 +26,7 @@ mod restored;
 mod retries;
 #[cfg(feature = "cli")]
 mod service;
+mod shorten_log;
 mod stopping;
 mod support;
 mod typed_log;

@@ -16,7 +16,7 @@ use super::{Failure, SNAPSHOT_TIMEOUT, nodes, print_answer, printable};
 use crate::out::{Exit, Out};
 
 const PATH: &str = "/v1/node/shorten-log";
-/// How long the nodes and their cursors get to reach the entry of the comparison.
+/// How long the nodes get to reach the entry of the comparison, and their cursors the last command before it.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -66,7 +66,7 @@ fn preview(members: &[Member], out: &mut Out) -> anyhow::Result<Exit> {
     let ids: Vec<_> = members.iter().map(|member| member.id.as_str()).collect();
     out.json(|| json!({ "dry_run": true, "members": ids }))?;
     out.line(printable(&format!(
-        "These members would remove all entries from their logs: {}.",
+        "These members would remove all commands from their logs: {}.",
         ids.join(", ")
     )))?;
     out.line(

@@ -114,6 +114,41 @@ fn a_cursor_on_the_last_member_keeps_all_logs_until_it_has_caught_up() {
 }
 
 #[test]
+fn a_member_whose_snapshot_fails_makes_the_command_fail() {
+    let cluster = cluster_of([Some(1); 3]);
+    let command = cluster.commit();
+    let snapshots = cluster.places.data_dir(NodeId(3)).join("snapshots");
+    fs::write(&snapshots, "not a folder").unwrap();
+
+    let output = cluster.until(&SHORTEN, 1, "Some members may still have their old entries");
+    assert!(output.contains("node 3: "), "{output}");
+    assert!(!output.contains("Make a new backup now"), "{output}");
+    assert_eq!(cluster.log_starts(), [command, command, LogIndex::ZERO]);
+}
+
+#[test]
+fn a_cursor_that_catches_up_during_the_command_is_awaited() {
+    let cluster = cluster_of([Some(1); 3]);
+    let (last, _) = &cluster.nodes[2];
+    let subscribed = last.updates(Position::Cursor("archive".into()));
+    let mut updates = cluster.runtime.block_on(subscribed).unwrap();
+    cluster.commit();
+
+    // The cursor catches up only after the node has refused a dry run.
+    let refusals = r#"route="/v1/node/shorten-log",status="409""#;
+    let urls = cluster.urls();
+    let command = thread::spawn(move || told(&[&["--node", &urls][..], &SHORTEN].concat()));
+    let refused = wait_for(PATIENCE, || last.metrics().contains(refusals).then_some(()));
+    assert!(refused.is_some());
+    cluster
+        .runtime
+        .spawn(async move { while updates.recv().await.is_ok() {} });
+
+    let (code, _, error) = command.join().unwrap();
+    assert_eq!(code, 0, "{error}");
+}
+
+#[test]
 fn the_flag_needs_a_running_cluster() {
     let (code, _, error) = told(&["snapshot", "--shorten-log", "export", "data", "--to=file"]);
     assert_eq!(code, 2);

@@ -120,6 +120,8 @@ impl Replica {
             .is_err_and(|error| encoding_failure(error.reason()).is_none());
         if is_refused {
             self.ledger.record_refusal(at.index);
+        } else {
+            self.last_command = at.index;
         }
 
         // A database's record repeats the earlier outcome, whatever this program would do.

@@ -105,7 +105,7 @@ impl<P: Ports> Group<P> {
 
         let schedule = &self.snapshots;
         if let Some(target) = schedule.shorten_target() {
-            return Some(target);
+            return Some(target.through);
         }
 
         let has_full_copy = schedule.is_on_disk && schedule.has_full_snapshot();

@@ -26,6 +26,15 @@ const MIN_MARGIN_BYTES: u64 = 64 * MIB;
 const MAX_MARGIN_FACTOR: u64 = 16;
 const DEFAULT_KEEP_LOG: Duration = Duration::from_hours(2 * 24);
 
+/// How many entries up to the end of a snapshot stay in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct CompactionLimits {
+    /// These entries stay in any case.
+    margin_entries: u64,
+    /// Up to this many entries stay for a follower that lacks them.
+    held_entries: u64,
+}
+
 impl Config {
     /// Describes the settings that decide the size of the margin.
     pub(crate) fn margin_settings(&self) -> String {
@@ -107,59 +116,88 @@ impl<P: Ports> Group<P> {
 
     /// Tells Raft how many entries stay behind the new snapshot, which ends at `last`.
     pub(super) fn limit_log(&mut self, last: LogIndex, snapshot_bytes: u64) {
-        let (margin, held) = self.compaction_limits(last, snapshot_bytes);
+        let limits = self.compaction_limits(last, snapshot_bytes);
         self.snapshots.last_margin_bytes = Some(self.margin_bytes());
         if let Lifecycle::Running(raft) = &mut self.view.life {
-            raft.set_compaction_limits(margin, held);
+            raft.set_compaction_limits(limits.margin_entries, limits.held_entries);
         }
     }
 
-    /// Returns how many entries up to `last` stay in any case, and how many can stay for a follower that lacks them.
-    fn compaction_limits(&self, last: LogIndex, snapshot_bytes: u64) -> (u64, u64) {
+    /// Returns the limits for the snapshot that ends at `last`.
+    fn compaction_limits(&self, last: LogIndex, snapshot_bytes: u64) -> CompactionLimits {
+        let entries_after = |index: LogIndex| last.0.saturating_sub(index.0);
+
+        let mut limits = match self.snapshots.shorten_target() {
+            // A shorter margin would cut off the subscribers that the request spares.
+            Some(target) if target.through <= last => CompactionLimits {
+                margin_entries: entries_after(target.last_removed),
+                held_entries: entries_after(target.last_removed),
+            },
+            // A snapshot that is too old for an operator's request keeps its margin, because that request can still fail.
+            _ => CompactionLimits {
+                margin_entries: self.margin_entries(last),
+                held_entries: self.held_entries(last, snapshot_bytes),
+            },
+        };
+
+        // Damaged entries are always removed.
+        if let Some(last_damaged) = self.healing.compaction_target() {
+            let intact_entries = entries_after(last_damaged);
+            limits.margin_entries = limits.margin_entries.min(intact_entries);
+            limits.held_entries = limits.held_entries.min(intact_entries);
+        }
+        limits
+    }
+
+    /// Returns how many entries up to `last` the settings, the room and the cursors keep.
+    fn margin_entries(&self, last: LogIndex) -> u64 {
         let sizes = &self.memory.log_sizes;
         let config = &self.view.config;
-        let mut margin = self.view.core_config.compaction_margin_entries;
+        let configured = self.view.core_config.compaction_margin_entries;
 
         // Without a state machine, the log is the application's only data, so the log keeps the configured length.
-        if self.view.has_machine && margin != u64::MAX {
-            let mut recent = self.recent_entries(last);
-            let for_cursors = self.entries_for_cursors(last, margin.max(recent));
-
-            // The default age adapts to the room, even beside a number of entries that does not.
-            if config.keep_log.is_none() && config.snapshot_margin_bytes.is_none() {
-                recent = recent.min(sizes.entries_within(last, self.share_of_room(3)));
-            }
-            margin = margin
-                .max(recent)
-                .min(sizes.entries_within(last, self.margin_bytes()))
-                .max(for_cursors);
+        if !self.view.has_machine || configured == u64::MAX {
+            return configured;
         }
 
-        // The entries that are kept for a follower are limited by size. With a limit on their number, the receiver of a
-        // large snapshot would never catch up. Between two large snapshots, the log grows by at least the size of a
-        // snapshot.
-        let held_bytes = usual_bytes(config)
+        let mut recent = self.recent_entries(last);
+        let for_cursors = self.entries_for_cursors(last, configured.max(recent));
+
+        // The default age adapts to the room, even beside a number of entries that does not.
+        if config.keep_log.is_none() && config.snapshot_margin_bytes.is_none() {
+            recent = recent.min(sizes.entries_within(last, self.share_of_room(3)));
+        }
+
+        let wanted = configured.max(recent);
+        let within_size_limit = sizes.entries_within(last, self.margin_bytes());
+        wanted.min(within_size_limit).max(for_cursors)
+    }
+
+    /// Returns how many entries up to `last` can stay for a follower that lacks them.
+    ///
+    /// The limit is a size. With a limit on their number, the receiver of a large snapshot would never catch up. Between two
+    /// large snapshots, the log grows by at least the size of a snapshot.
+    fn held_entries(&self, last: LogIndex, snapshot_bytes: u64) -> u64 {
+        let held_bytes = usual_bytes(&self.view.config)
             .saturating_mul(MAX_MARGIN_FACTOR)
             .max(snapshot_bytes.saturating_mul(3))
             .min(self.share_of_room(2));
-        let held = sizes.entries_within(last, held_bytes);
-
-        // A snapshot that is too old for an operator's request keeps its margin, because that request can still fail.
-        let requested = self
-            .snapshots
-            .shorten_target()
-            .filter(|through| *through <= last);
-
-        // Damaged entries and the requested ones are always removed.
-        let unwanted = self.healing.compaction_target().max(requested);
-        let max_kept_entries =
-            unwanted.map_or(u64::MAX, |through| last.0.saturating_sub(through.0));
-        (margin.min(max_kept_entries), held.min(max_kept_entries))
+        self.memory.log_sizes.entries_within(last, held_bytes)
     }
 
-    /// Returns how many entries up to `last` are younger than `keep_log`.
+    /// Returns how many entries up to `last` are younger than `keep_log`. Without that setting, the entries after the last
+    /// command count too, so that a consumer that has every command can continue after a long pause.
     fn recent_entries(&self, last: LogIndex) -> u64 {
-        let age = self.view.config.keep_log.unwrap_or(DEFAULT_KEEP_LOG);
+        if let Some(age) = self.view.config.keep_log {
+            return self.entries_younger_than(last, age);
+        }
+
+        let after_last_command = last.0.saturating_sub(self.ports.applied().last_command.0);
+        self.entries_younger_than(last, DEFAULT_KEEP_LOG)
+            .max(after_last_command)
+    }
+
+    fn entries_younger_than(&self, last: LogIndex, age: Duration) -> u64 {
         if age.is_zero() {
             return 0;
         }

@@ -52,7 +52,7 @@ const LARGE_SNAPSHOT_BYTES: u64 = 16 * MIB;
 /// was taken on demand may never be retried.
 const WARNING_TIME: Duration = Duration::from_secs(60);
 
-const STALLED: &str =
+pub(crate) const STALLED: &str =
     "this node is outvoted, or its program does not support the version that the cluster uses";
 
 /// The snapshot with which a node starts.
@@ -528,7 +528,7 @@ impl<P: Ports> Group<P> {
             if matches!(schedule.stage, SnapshotStage::Recording(at) if at == begins.snapshot) {
                 schedule.finish(&Ok(begins.snapshot));
             }
-            schedule.on_durable_log_start(begins.first);
+            schedule.on_durable_log_start(begins.first, begins.snapshot.index);
 
             self.memory.log_sizes.remove_through(begins.first.prev());
             self.healing.on_snapshot_recorded(&begins);

@@ -1,11 +1,11 @@
 //! Shortens the log at an operator's request ([`ShortenLog`]).
 //!
-//! A waiting request makes the next snapshot [urgent](super::due), and reduces its [margin](super::margin).
+//! A waiting request makes the next snapshot [urgent](super::due), and decides its [margin](super::margin).
 //!
 //! Invariants:
 //! - At most one request waits.
 //! - A request takes effect in a single write, and its conditions are checked right before that write.
-//! - A request is answered with `Ok` only when the shorter log is durable.
+//! - A request is answered with `Ok` only when the shorter log, and a snapshot that covers its index, are durable.
 
 use std::time::Instant;
 
@@ -20,18 +20,27 @@ use crate::messages::ShortenLog;
 
 pub(crate) type ShortenReply = Reply<Result<(), ShortenLogError>>;
 
+/// What a request wants to achieve.
+#[derive(Clone, Copy)]
+pub(super) struct ShortenTarget {
+    /// The entry that the snapshot must cover.
+    pub(super) through: LogIndex,
+    /// The entry after which the log must begin.
+    pub(super) last_removed: LogIndex,
+}
+
 /// A request that waits for a snapshot.
 pub(super) struct ShortenRequest {
-    through: LogIndex,
+    target: ShortenTarget,
     /// When the request has arrived, or when the node was last seen working on a snapshot.
     progress_at: Instant,
     reply: ShortenReply,
 }
 
 impl SnapshotSchedule {
-    /// Returns the last entry that a waiting request wants removed.
-    pub(super) fn shorten_target(&self) -> Option<LogIndex> {
-        self.shorten_request.as_ref().map(|request| request.through)
+    /// Returns the target of the waiting request.
+    pub(super) fn shorten_target(&self) -> Option<ShortenTarget> {
+        self.shorten_request.as_ref().map(|request| request.target)
     }
 
     pub(super) fn answer_shorten_request(&mut self, result: Result<(), ShortenLogError>) {
@@ -40,9 +49,13 @@ impl SnapshotSchedule {
         }
     }
 
-    /// Answers the waiting request if the log on disk, whose first entry is `first`, is short enough.
-    pub(super) fn on_durable_log_start(&mut self, first: LogIndex) {
-        if self.shorten_target().is_some_and(|through| through < first) {
+    /// Answers the waiting request if it is fulfilled. The log on disk begins at the entry `first`, and its snapshot ends at
+    /// the entry `snapshot`.
+    pub(super) fn on_durable_log_start(&mut self, first: LogIndex, snapshot: LogIndex) {
+        if let Some(target) = self.shorten_target()
+            && target.last_removed < first
+            && target.through <= snapshot
+        {
             self.answer_shorten_request(Ok(()));
         }
     }
@@ -60,33 +73,34 @@ impl SnapshotSchedule {
 impl<P: Ports> Group<P> {
     pub(crate) fn shorten_log(&mut self, request: ShortenLog, reply: ShortenReply) {
         let now = self.view.now.instant;
-        let through = request.through;
+        let target = ShortenTarget {
+            through: request.through,
+            last_removed: request.last_removed,
+        };
 
         if self.snapshots.shorten_request.is_some() {
             reply.send(Err(SnapshotError::InProgress.into()));
             return;
         }
-        let checked = self.check_shortening(through);
+        let checked = self.check_shortening(target);
         if checked.is_err() || request.is_dry_run {
             reply.send(checked);
             return;
         }
 
         self.snapshots.shorten_request = Some(ShortenRequest {
-            through,
+            target,
             progress_at: now,
             reply,
         });
         self.review_shorten_request();
 
         // An operator who has freed disk space should not have to wait for the pause after a failed snapshot.
-        if self.snapshots.shorten_request.is_some() {
-            self.snapshots.end_retry_pauses(now);
-        }
+        self.snapshots.end_retry_pauses(now);
     }
 
-    /// Checks that nothing needs the entries up to `through` any more.
-    fn check_shortening(&self, through: LogIndex) -> Result<(), ShortenLogError> {
+    /// Checks that nothing needs the entries that `target` removes.
+    fn check_shortening(&self, target: ShortenTarget) -> Result<(), ShortenLogError> {
         let Some(raft) = self.view.life.running() else {
             return Err(super::not_running_error(&self.view.life).into());
         };
@@ -101,14 +115,14 @@ impl<P: Ports> Group<P> {
         if applied.is_waiting_for_upgrade {
             return Err(SnapshotError::Write(STALLED.into()).into());
         }
-        if applied.index < through {
+        if applied.index < target.through {
             return Err(ShortenLogError::NotApplied {
                 applied: applied.index,
             });
         }
 
         match self.memory.oldest_cursor(raft.log_start().index) {
-            Some((name, position)) if position < through => {
+            Some((name, position)) if position < target.last_removed => {
                 Err(ShortenLogError::CursorBehind { name, position })
             }
             _ => Ok(()),
@@ -117,8 +131,8 @@ impl<P: Ports> Group<P> {
 
     /// Fails the waiting request if a cursor or a difference has appeared since it was accepted.
     pub(super) fn recheck_shorten_request(&mut self) {
-        if let Some(through) = self.snapshots.shorten_target()
-            && let Err(error) = self.check_shortening(through)
+        if let Some(target) = self.snapshots.shorten_target()
+            && let Err(error) = self.check_shortening(target)
         {
             self.snapshots.answer_shorten_request(Err(error));
         }
@@ -145,7 +159,7 @@ impl<P: Ports> Group<P> {
         if schedule.has_pending_write() {
             return;
         }
-        schedule.on_durable_log_start(raft.log_start().index.next());
+        schedule.on_durable_log_start(raft.log_start().index.next(), schedule.snapshot_index);
 
         // A snapshot can take minutes, so only the wait for a further entry has a timeout.
         if now >= deadline {

@@ -1,5 +1,7 @@
 //! Shortening the log at an operator's request.
 
+mod conditions;
+
 use super::*;
 use crate::config::TICK;
 use crate::errors::ShortenLogError;

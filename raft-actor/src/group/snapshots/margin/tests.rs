@@ -36,7 +36,7 @@ fn node(config: Config, is_on_disk: bool, room_mib: u64) -> Node {
 }
 
 fn margin(node: &mut Node) -> u64 {
-    node.group().compaction_limits(SNAPSHOT, 0).0
+    node.group().compaction_limits(SNAPSHOT, 0).margin_entries
 }
 
 fn config_with_margin(margin_entries: u64) -> Config {
@@ -90,6 +90,22 @@ async fn a_small_disk_shortens_only_a_default_margin() {
 }
 
 #[actix::test]
+async fn the_entries_after_the_last_command_stay_unless_a_setting_limits_them() {
+    let large_margin = config_with_margin(5).snapshot_margin_bytes(LOG_ENTRIES * MIB);
+    for (config, entries_after_command, expected) in [
+        (large_margin.clone(), 3500, 3500),
+        // These are the entries of the last two days.
+        (large_margin.clone(), 10, 2871),
+        (large_margin.keep_log(Duration::ZERO), 3500, 5),
+        (config_with_margin(5), 3500, 64),
+    ] {
+        let mut node = node(config, false, LARGE_DISK_MIB);
+        node.set_progress(|it| it.last_command = LogIndex(SNAPSHOT.0 - entries_after_command));
+        assert_eq!(margin(&mut node), expected);
+    }
+}
+
+#[actix::test]
 async fn a_cursor_keeps_the_entries_that_it_would_find_on_a_large_disk() {
     let mut few_entries = config_with_margin(5).keep_log(Duration::ZERO);
     few_entries.snapshots.every_entries = 100;
@@ -123,7 +139,7 @@ async fn a_follower_keeps_entries_in_proportion_to_the_snapshot_and_the_disk() {
         let limits = node(Config::without_id(), false, room_mib)
             .group()
             .compaction_limits(SNAPSHOT, snapshot_mib * MIB);
-        assert_eq!(limits.1, expected);
+        assert_eq!(limits.held_entries, expected);
     }
 }
 
@@ -131,7 +147,8 @@ async fn a_follower_keeps_entries_in_proportion_to_the_snapshot_and_the_disk() {
 async fn lack_of_room_never_shortens_a_plain_log() {
     let mut node = node(config_with_margin(500), false, 90);
     node.group().view.has_machine = false;
-    assert_eq!(node.group().compaction_limits(SNAPSHOT, 0), (500, 1024));
+    let limits = node.group().compaction_limits(SNAPSHOT, 0);
+    assert_eq!([limits.margin_entries, limits.held_entries], [500, 1024]);
     assert!(!node.group().is_log_too_large(false));
 }
 
