@@ -144,13 +144,22 @@ class Client:
     def _follow(self, after: str, refused: bool) -> Iterator[Entry]:
         wait = min(int(self._attempt_timeout / 2), 60)
         headers = {"Raft-Refused": "true"} if refused else {}
+        compacted_nodes = 0
         while True:
             try:
                 page = self._call("GET", f"/v1/log?after={quote(after)}&wait={wait}", headers=headers)
+            except CompactedError:
+                # The log of another node can begin earlier, for example if this node has joined later.
+                compacted_nodes += 1
+                if compacted_nodes == len(self._nodes):
+                    raise
+                self._current = (self._current + 1) % len(self._nodes)
+                continue
             except RaftError as error:
                 if error.code == "unavailable":
                     continue
                 raise
+            compacted_nodes = 0
             for entry in page["entries"]:
                 if refused or not entry["refused"]:  # An older server sends refused commands to every client.
                     yield Entry(entry["index"], entry.get("command"), bool(entry["refused"]), entry["position"])

@@ -21,7 +21,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 import raft_client
-from raft_client import Client, RaftError
+from raft_client import Client, CompactedError, RaftError
 
 PORT, CA_FILE, TOKEN = sys.argv[1:]
 NODE = f"https://127.0.0.1:{PORT}"
@@ -75,6 +75,16 @@ class Proxy(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     do_GET = do_POST = do_DELETE = forward
+
+
+class CompactedNode(BaseHTTPRequestHandler):
+    """Answers like a node whose log begins after the reader's position."""
+
+    def do_GET(self) -> None:
+        self.send_response_only(410)
+        self.send_header("Content-Type", "application/problem+json")
+        self.end_headers()
+        self.wfile.write(b'{"code": "compacted", "detail": "the log of this node begins later"}')
 
 
 class Checks(unittest.TestCase):
@@ -214,6 +224,13 @@ class Checks(unittest.TestCase):
             self.assertEqual(next(client.follow(self.start)).command, put("applied"))
             self.assertTrue(next(client.follow(self.start, refused=True)).refused)
 
+    def test_a_reader_gets_the_error_compacted_only_if_all_nodes_lack_its_entries(self) -> None:
+        self.direct.propose(put("kept"))
+        with self.assertRaises(CompactedError):
+            next(Client([COMPACTED, COMPACTED], timeout=60, attempt_timeout=60).follow(self.start))
+        client = Client([COMPACTED, PROXY], timeout=60, attempt_timeout=60)
+        self.assertEqual(next(client.follow(self.start)).command, put("kept"))
+
     def test_the_example_of_the_manual_runs(self) -> None:
         manual = (Path(__file__).parents[4] / "docs/http.md").read_text(encoding="utf-8")
         code = manual.split("## The Python client")[1].split("```")[1].partition("\n")[2]
@@ -230,7 +247,13 @@ class Checks(unittest.TestCase):
         self.assertEqual(shown, ["green", put("later")])
 
 
-server = ThreadingHTTPServer(("127.0.0.1", 0), Proxy)
-PROXY = f"http://127.0.0.1:{server.server_port}"
-threading.Thread(target=server.serve_forever, daemon=True).start()
+def serve(handler: type[BaseHTTPRequestHandler]) -> str:
+    """Starts a server, and returns its URL."""
+    server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    return f"http://127.0.0.1:{server.server_port}"
+
+
+PROXY = serve(Proxy)
+COMPACTED = serve(CompactedNode)
 unittest.main(argv=sys.argv[:1])
