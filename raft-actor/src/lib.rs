@@ -229,7 +229,7 @@ pub mod members {
 /// | propose commands | [`propose`](Raft::propose), [`apply`](TypedRaft::apply), [`propose_batch`](Raft::propose_batch) | [`Propose`], [`ProposeBatch`](messages::ProposeBatch) |
 /// | retry safely after a crash of the client | [`open_session`](Raft::open_session), [`Session`] | [`OpenSession`], [`Propose::with_id`], [`Resolve`](sessions::Resolve), [`Cancel`](sessions::Cancel), [`CloseSession`](sessions::CloseSession) |
 /// | read the state | [`read`](Raft::read), [`read_stale`](Raft::read_stale), [`read_with_time`](Raft::read_with_time), [`read_index`](Raft::read_index) | [`Read`], [`ReadIndex`](messages::ReadIndex) |
-/// | receive committed commands | [`updates`](Raft::updates), [`forget_cursor`](Raft::forget_cursor) | [`Subscribe`], [`ForgetCursor`] |
+/// | receive committed commands | [`updates`](Raft::updates), [`cursors`](Raft::cursors), [`forget_cursor`](Raft::forget_cursor) | [`Subscribe`], [`GetCursors`](messages::GetCursors), [`ForgetCursor`] |
 /// | see refusals and timers, catch up | [`updates`](Raft::updates), [`Updates::catch_up`] | [`Subscribe::updates`], [`Subscription::caught_up`] |
 /// | run a task on the leader | [`while_leader`](Raft::while_leader) | [`WatchLeadership`] |
 /// | use the types of a state machine | [`Raft::of`], [`TypedRaft`] | [`Propose::of`], [`Delivered::command_as`] |
@@ -244,6 +244,7 @@ pub mod members {
 /// | stop a node | [`shutdown`](Raft::shutdown), [`ended`](Raft::ended) | [`Shutdown`], [`WaitForEnd`] |
 pub mod messages {
     pub use crate::api::metrics::GetMetrics;
+    pub use crate::message::cursors::GetCursors;
     pub use crate::message::health::GetHealth;
     pub use crate::message::report::{AdvertiseUrl, GetReport};
     pub use crate::message::shorten_log::ShortenLog;
@@ -292,6 +293,7 @@ pub mod subscriptions {
     };
     pub use crate::delivery::applied_log::{AppliedLog, GetAppliedLog};
     pub use crate::message::catch_up::CatchUpError;
+    pub use crate::message::cursors::CursorStatus;
     pub use crate::message::{SnapshotReader, Subscriber};
     pub use crate::tools::logged::LogEntryData;
 }

@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::time::Duration;
 use std::{fs, thread};
 
+mod cursors;
 mod shorten_log;
 
 use crate::common::{patient, run, told};

@@ -17,7 +17,7 @@ use crate::delivery::{SaveCursors, WaitFor};
 use crate::errors::NodeEnded;
 use crate::message::catch_up::CatchUp;
 use crate::message::reply::CancellableWait;
-use crate::messages::ReadIndex;
+use crate::messages::{GetCursors, ReadIndex};
 use crate::shared::warnings::LimitedWarning;
 use crate::subscriptions::{CatchUpError, GetAppliedLog};
 use crate::{
@@ -28,6 +28,7 @@ use crate::{
 forward! {
     GetAppliedLog => delivery, Err(NodeEnded);
     SaveCursors => delivery, ();
+    GetCursors => delivery, Err(NodeEnded);
     ForgetCursor => delivery, Err(SubscribeError::NodeEnded);
 }
 

@@ -76,8 +76,8 @@ impl LostSubscriber {
                 tracing::warn!(
                     %node,
                     "the cursor {name:?} has no subscriber, and the event of entry {event} has waited for {} s. If its \
-                     handler has panicked, correct it, and restart the program. If you no longer need the cursor, send \
-                     `ForgetCursor`",
+                     handler has panicked, correct it, and restart the program. If you no longer need the cursor, run \
+                     `raftctl cursors --forget {name:?}`, or send `ForgetCursor`",
                     MAX_WAIT.as_secs()
                 );
                 self.state = State::Reported { event };
@@ -124,3 +124,6 @@ impl LostSubscriber {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

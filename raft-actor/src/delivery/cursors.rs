@@ -26,8 +26,11 @@ use super::stall_watch::StallWatch;
 use super::subscription::SubscriptionLog;
 use super::{Delivery, SystemWatch};
 use crate::SubscribeError;
+use crate::errors::NodeEnded;
+use crate::messages::GetCursors;
 use crate::monitoring::{ErrorText, HealthWarning};
 use crate::shared::memory::SharedMemory;
+use crate::subscriptions::CursorStatus;
 
 /// How often cursors are saved. Each save needs a disk sync.
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
@@ -92,6 +95,11 @@ impl CursorState {
             cursor,
             system_watch: None,
         }
+    }
+
+    /// Whether a subscription has reserved the cursor.
+    fn is_in_use(&self) -> bool {
+        Rc::strong_count(&self.cursor) > 1
     }
 }
 
@@ -159,7 +167,7 @@ impl Cursors {
             .cursors
             .entry(name.to_owned())
             .or_insert_with(|| CursorState::new(&mut store, name, LogIndex::ZERO));
-        if Rc::strong_count(&state.cursor) > 1 {
+        if state.is_in_use() {
             return Err(SubscribeError::CursorInUse(name.to_owned()));
         }
 
@@ -191,8 +199,7 @@ impl Cursors {
 
     /// Deletes the cursor with this name.
     pub(crate) fn delete(&mut self, name: String) -> ResponseFuture<Result<(), SubscribeError>> {
-        let in_use = |state: &CursorState| Rc::strong_count(&state.cursor) > 1;
-        if self.cursors.get(&name).is_some_and(in_use) {
+        if self.cursors.get(&name).is_some_and(CursorState::is_in_use) {
             return Box::pin(std::future::ready(Err(SubscribeError::CursorInUse(name))));
         }
         let Some(state) = self.cursors.remove(&name) else {
@@ -287,6 +294,20 @@ impl Cursors {
 
         self.saved_at = now;
         self.save();
+    }
+}
+
+impl Handler<GetCursors> for Delivery {
+    type Result = Result<Vec<CursorStatus>, NodeEnded>;
+
+    fn handle(&mut self, _: GetCursors, _: &mut Self::Context) -> Self::Result {
+        let cursors = self.cursors.cursors.iter();
+        let statuses = cursors.map(|(name, state)| CursorStatus {
+            name: name.clone(),
+            position: state.cursor.position.get(),
+            is_in_use: state.is_in_use(),
+        });
+        Ok(statuses.collect())
     }
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod catch_up;
 pub(crate) mod change;
 pub(crate) mod compare;
 pub(crate) mod condition;
+pub(crate) mod cursors;
 pub(crate) mod ending;
 pub(crate) mod health;
 pub(crate) mod labels;

@@ -22,6 +22,7 @@ mod compare;
 mod config;
 mod connection;
 mod connection_tasks;
+mod cursors;
 mod dashboard;
 mod events;
 mod health;

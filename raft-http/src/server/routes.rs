@@ -24,8 +24,8 @@ use super::request::{receive, wants_events};
 use super::response::{JSON, PROBLEM_JSON};
 use super::tokens::end_when_revoked;
 use super::{
-    Api, Right, admin, backup, budget, cluster, commands, compare, events, health, log, queries,
-    sql,
+    Api, Right, admin, backup, budget, cluster, commands, compare, cursors, events, health, log,
+    queries, sql,
 };
 use crate::wire::{Code, Problem};
 
@@ -100,6 +100,7 @@ fn guarded_routes(shared: &Arc<Shared>, api: Option<&mut Api>) -> Router {
         (Right::Admin, Group::Operators, admin::routes()),
         (Right::Admin, Group::Operators, backup::routes()),
         (Right::Admin, Group::Operators, compare::routes()),
+        (Right::Admin, Group::Operators, cursors::routes()),
     ] {
         all = all.merge(describe(routes, &[right]).route_layer(guard(right, group)));
     }

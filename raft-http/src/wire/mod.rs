@@ -23,6 +23,7 @@ mod admin;
 mod cluster;
 mod commands;
 mod compare;
+mod cursors;
 mod log;
 mod problem;
 #[cfg(any(feature = "server", feature = "client"))]
@@ -35,6 +36,7 @@ pub use admin::*;
 pub use cluster::*;
 pub use commands::*;
 pub use compare::*;
+pub use cursors::*;
 pub use log::*;
 pub use problem::*;
 #[cfg(any(feature = "server", feature = "client"))]

@@ -8,6 +8,7 @@ mod certificates;
 mod client;
 mod cluster;
 mod commands;
+mod cursors;
 mod dashboard;
 mod effects;
 #[cfg(feature = "cli")]

@@ -142,6 +142,11 @@ pub(crate) enum ClusterCommand {
     ///
     /// This needs the permissions `admin` and `read`. docs/compare.md in the manual has the steps.
     Compare(CompareArgs),
+    /// List the cursors of the listed nodes, or delete one.
+    ///
+    /// A cursor is the stored position of a subscriber inside the program, and each node has its own. An unused cursor blocks
+    /// `snapshot --shorten-log`, and keeps the log long on a small disk. This needs the permission `admin`.
+    Cursors(CursorsArgs),
     /// Run SQL on a program with SQLite: one query, or with --write, statements as one transaction.
     ///
     /// A query needs the permission `admin`, and a write also `write`. A server without tokens needs --http-sql. The
@@ -235,6 +240,16 @@ pub(crate) struct CompareArgs {
     /// How long to wait for each comparison, and for the rebuilds. The nodes continue after this time.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = humantime::parse_duration)]
     pub(super) timeout: Duration,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct CursorsArgs {
+    /// Delete this cursor on all listed nodes, unless a subscriber uses it. A later subscriber starts at the log's beginning.
+    #[arg(long, value_name = "NAME")]
+    pub(super) forget: Option<String>,
+    /// Carry out --forget. Without --yes, it only says what would happen.
+    #[arg(long, requires = "forget")]
+    pub(super) yes: bool,
 }
 
 #[derive(Debug, clap::Args)]

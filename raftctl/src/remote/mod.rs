@@ -8,6 +8,7 @@
 mod args;
 mod backup;
 mod compare;
+mod cursors;
 mod nodes;
 mod secrets;
 mod shorten;
@@ -165,6 +166,7 @@ async fn run_command(
         ClusterCommand::Status { fail_on } => return status::status(nodes, fail_on, out).await,
         ClusterCommand::Watch => return status::watch(nodes, out).await,
         ClusterCommand::Compare(args) => return compare::run(nodes, &args, out).await,
+        ClusterCommand::Cursors(args) => return cursors::run(nodes, &args, out).await,
         ClusterCommand::Sql(args) => return sql::run(nodes, &args, out).await,
         ClusterCommand::Upgrade => return upgrade::run(nodes, out).await,
         ClusterCommand::Add {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::monitoring::HealthWarning;
-use crate::{Delivered, ForgetCursor, Subscribe, Subscription};
+use crate::{Delivered, ForgetCursor, Position, Subscribe, Subscription, UpdateBatch};
 
 /// Panics at the event with this index.
 struct PanicsAt(u64);
@@ -126,18 +126,19 @@ async fn an_actor_that_has_stopped_causes_a_warning_only_when_an_event_waits() {
     assert_eq!(warning_after(&delivery, 30).await, Some(2));
 }
 
+/// Can decode the commands of [`commit_of_range`]. Otherwise, the node would doubt its state, and deliver nothing.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct RefusesAll;
 
 impl crate::SimpleStateMachine for RefusesAll {
-    type Command = ();
+    type Command = u8;
     type Response = ();
 
-    fn check(&self, _: EntryContext, (): &()) -> Result<(), ApplyError> {
+    fn check(&self, _: EntryContext, _: &u8) -> Result<(), ApplyError> {
         Err(ApplyError::new("no"))
     }
 
-    fn apply(&mut self, _: EntryContext, (): ()) {}
+    fn apply(&mut self, _: EntryContext, _: u8) {}
 }
 
 #[actix::test]
@@ -152,4 +153,28 @@ async fn refused_commands_do_not_wait_for_an_actor_that_has_stopped() {
 
     delivery.do_send(apply_message([commit_of_range(1, 1, 5)]));
     assert_eq!(warning_after(&delivery, 30).await, None);
+}
+
+impl Handler<UpdateBatch> for PanicsAt {
+    type Result = ();
+
+    fn handle(&mut self, _: UpdateBatch, _: &mut Context<Self>) {}
+}
+
+#[actix::test]
+async fn refused_commands_wait_for_an_actor_that_has_subscribed_to_updates() {
+    let opened = MemoryDisk::new().open(Some(NodeId(1))).unwrap();
+    let replica = Replica::new(Some(Box::new(RefusesAll)));
+    let delivery = delivery_with_replica(&FakeNode::default(), opened, replica);
+    let actor = PanicsAt(0).start();
+    let subscribe = Subscribe::updates(
+        Position::Cursor("printer".into()),
+        actor.clone().recipient(),
+    );
+    let subscription = delivery.send(subscribe).await.unwrap().unwrap();
+    actor.do_send(StopNodeActors);
+    subscription.ended().await;
+
+    delivery.do_send(apply_message([commit_of_range(1, 1, 5)]));
+    assert_eq!(warning_after(&delivery, 30).await, Some(1));
 }

@@ -1,5 +1,8 @@
 //! The methods of [`Raft`] that follow the log.
 
+use crate::errors::NodeEnded;
+use crate::messages::GetCursors;
+use crate::subscriptions::CursorStatus;
 use crate::{ForgetCursor, Position, Raft, SubscribeError, Updates};
 
 /// # Follow the log
@@ -15,6 +18,14 @@ impl Raft {
     /// invalid, and [`SubscribeError::NodeEnded`].
     pub async fn updates(&self, from: Position) -> Result<Updates, SubscribeError> {
         Updates::subscribe(self, from, |update| update).await
+    }
+
+    /// Returns the named cursors of this node, including those without a subscriber; see [`GetCursors`].
+    ///
+    /// # Errors
+    /// [`NodeEnded`] after a shutdown.
+    pub async fn cursors(&self) -> Result<Vec<CursorStatus>, NodeEnded> {
+        self.addr().send(GetCursors).await.unwrap_or(Err(NodeEnded))
     }
 
     /// Deletes a named cursor; see [`Position::Cursor`]. It is not an error if there is no cursor with this name.

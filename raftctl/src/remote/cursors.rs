@@ -1,0 +1,189 @@
+//! `cursors`: lists the named cursors of the listed nodes, or deletes one.
+//!
+//! Invariants:
+//! - Without `--yes`, nothing changes.
+//! - No node deletes the cursor unless all listed nodes have answered, and none of them has a subscriber for it.
+
+use futures_util::future::join_all;
+use raft_http::wire::{Code, CursorList, CursorStatus, Effect, Json};
+use raft_http::{Client, Method};
+use serde_json::{Value, json};
+
+use super::args::CursorsArgs;
+use super::nodes::{ANSWER_TIMEOUT, Candidates};
+use super::{CHANGE_TIMEOUT, Failure, print_answer, printable};
+use crate::out::{Exit, Out};
+use crate::text;
+
+/// A listed node, and its cursors.
+struct NodeCursors<'a> {
+    client: &'a Client,
+    list: CursorList,
+}
+
+/// A cursor, and the node that has it.
+struct FoundCursor<'a> {
+    client: &'a Client,
+    node_id: &'a str,
+    cursor: &'a CursorStatus,
+}
+
+pub(super) async fn run(
+    nodes: &[Client],
+    args: &CursorsArgs,
+    out: &mut Out,
+) -> anyhow::Result<Exit> {
+    let Some(name) = &args.forget else {
+        print_cursors(&ask_all(nodes).await?, out)?;
+        return Ok(Exit::Good);
+    };
+
+    let nodes = ask_all(nodes).await.map_err(Failure::of_change)?;
+    let found = find_unused(&nodes, name).map_err(Failure::of_change)?;
+    if !args.yes {
+        preview(&found, out)?;
+        return Ok(Exit::NotDone);
+    }
+
+    for FoundCursor { client, .. } in found {
+        let answer = forget(client, name).await?;
+        print_answer(&answer, out)?;
+    }
+    Ok(Exit::Good)
+}
+
+async fn forget(client: &Client, name: &str) -> Result<Value, Failure> {
+    let body = Json::new(&json!({ "name": name })).map_err(Failure::usage)?;
+    let answer = client
+        .with_timeout(CHANGE_TIMEOUT)
+        .call(Method::POST, "/v1/node/forget-cursor", Some(&body))
+        .await;
+
+    answer.map_err(|error| {
+        let mut failure = Failure::from(error);
+        // Other nodes can have deleted their cursors already.
+        failure.effect = Effect::Unknown;
+        failure.with_outcome("`raftctl cursors` shows which nodes still have the cursor.")
+    })
+}
+
+/// Returns the cursors of each listed node. Fails unless all nodes answer, and belong to one cluster.
+async fn ask_all(clients: &[Client]) -> Result<Vec<NodeCursors<'_>>, Failure> {
+    // Other failures are reported for each node.
+    if clients.len() > 1
+        && let Err(failure) = Candidates::find(clients).await
+        && failure.code == Some(Code::OtherCluster)
+    {
+        return Err(failure);
+    }
+
+    let mut nodes: Vec<NodeCursors<'_>> = Vec::new();
+    for answer in join_all(clients.iter().map(ask)).await {
+        let node = answer?;
+        // Two URLs can lead to the same node.
+        if !nodes.iter().any(|known| known.list.node == node.list.node) {
+            nodes.push(node);
+        }
+    }
+    Ok(nodes)
+}
+
+async fn ask(client: &Client) -> Result<NodeCursors<'_>, Failure> {
+    let answer = client
+        .with_timeout(ANSWER_TIMEOUT)
+        .call(Method::GET, "/v1/node/cursors", None)
+        .await;
+
+    match answer {
+        Ok(list) => Ok(NodeCursors { client, list }),
+        Err(error) if error.code() == Some(Code::NotFound) => {
+            let message = format!(
+                "the program at {} is too old to list or forget cursors: upgrade it, or let it send `ForgetCursor`",
+                client.url()
+            );
+            Err(Failure::new(Exit::Bad, message))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn all_cursors<'a>(nodes: &'a [NodeCursors<'a>]) -> impl Iterator<Item = FoundCursor<'a>> {
+    nodes.iter().flat_map(|node| {
+        node.list.cursors.iter().map(|cursor| FoundCursor {
+            client: node.client,
+            node_id: &node.list.node,
+            cursor,
+        })
+    })
+}
+
+fn print_cursors(nodes: &[NodeCursors<'_>], out: &mut Out) -> anyhow::Result<()> {
+    let lists: Vec<_> = nodes.iter().map(|node| &node.list).collect();
+    out.json(|| json!({ "nodes": lists }))?;
+
+    if all_cursors(nodes).next().is_none() {
+        return out.line("The listed nodes have no cursors.");
+    }
+
+    let rows = all_cursors(nodes).map(|found| {
+        let subscriber = if found.cursor.is_in_use {
+            "running"
+        } else {
+            "none"
+        };
+        [
+            found.node_id.to_owned(),
+            found.cursor.name.clone(),
+            found.cursor.index.to_string(),
+            subscriber.to_owned(),
+        ]
+    });
+    out.line(text::table(
+        ["NODE", "CURSOR", "AT ENTRY", "SUBSCRIBER"],
+        rows,
+    ))
+}
+
+/// Returns the cursors with this name, of which there is at least one. Fails if one of them has a subscriber.
+fn find_unused<'a>(
+    nodes: &'a [NodeCursors<'a>],
+    name: &str,
+) -> Result<Vec<FoundCursor<'a>>, Failure> {
+    let found: Vec<_> = all_cursors(nodes)
+        .filter(|found| found.cursor.name == name)
+        .collect();
+    if found.is_empty() {
+        let message =
+            format!("no listed node has the cursor {name:?}: `raftctl cursors` lists the names");
+        return Err(Failure::new(Exit::Bad, message));
+    }
+
+    if let Some(used) = found.iter().find(|found| found.cursor.is_in_use) {
+        let message = format!(
+            "a subscriber on node {} uses the cursor {name:?}: stop it first, or leave {} out of --node",
+            used.node_id,
+            used.client.url()
+        );
+        return Err(Failure::new(Exit::Bad, message));
+    }
+    Ok(found)
+}
+
+fn preview(found: &[FoundCursor<'_>], out: &mut Out) -> anyhow::Result<()> {
+    let ids: Vec<_> = found.iter().map(|found| found.node_id).collect();
+    out.json(|| json!({ "dry_run": true, "members": ids }))?;
+
+    for FoundCursor {
+        node_id, cursor, ..
+    } in found
+    {
+        out.line(printable(&format!(
+            "Node {node_id} would forget the cursor {:?}, which is at entry {}.",
+            cursor.name, cursor.index
+        )))?;
+    }
+    out.line(
+        "A later subscriber with this name would start at the beginning of the log, and repeat what it has handled.\n\
+         Nothing was changed. To do this, add --yes.",
+    )
+}

@@ -1,0 +1,115 @@
+//! `cursors`.
+
+use raft_actor::{Position, Propose, Updates};
+
+use super::*;
+
+const SHORTEN: [&str; 3] = ["snapshot", "--shorten-log", "--yes"];
+const FORGET: [&str; 4] = ["cursors", "--forget", "old mail", "--yes"];
+
+impl Cluster {
+    fn subscribe(&self, place: usize, name: &str) -> Updates {
+        let (raft, _) = &self.nodes[place];
+        let subscribed = raft.updates(Position::Cursor(name.into()));
+        self.runtime.block_on(subscribed).unwrap()
+    }
+
+    fn cursor_counts(&self) -> Vec<usize> {
+        let list = |raft: &Raft| self.runtime.block_on(raft.cursors()).unwrap();
+        self.nodes
+            .iter()
+            .map(|(raft, _)| list(raft).len())
+            .collect()
+    }
+}
+
+#[test]
+fn an_unused_cursor_that_blocks_a_shorter_log_is_named_and_can_be_forgotten() {
+    let cluster = cluster_of([Some(1); 3]);
+    cluster.until(&["cursors"], 0, "have no cursors");
+    for place in [0, 2] {
+        drop(cluster.subscribe(place, "old mail"));
+    }
+    let proposed = cluster.nodes[0].0.propose(Propose::of(&()).unwrap());
+    cluster.runtime.block_on(proposed).unwrap();
+
+    cluster.until(&SHORTEN, 1, "run `raftctl cursors --forget \"old mail\"`");
+    let table = cluster.until(&["cursors"], 0, "\n3     old mail  ");
+    assert_eq!(table.matches("  none").count(), 2, "{table}");
+
+    cluster.until(
+        &FORGET[..3],
+        2,
+        "Node 3 would forget the cursor \"old mail\"",
+    );
+    assert_eq!(cluster.cursor_counts(), [1, 0, 1]);
+
+    cluster.until(&FORGET, 0, "Node 3 has forgotten the cursor \"old mail\".");
+    assert_eq!(cluster.cursor_counts(), [0, 0, 0]);
+    cluster.until(&FORGET, 1, "no listed node has the cursor");
+    cluster.until(&SHORTEN, 0, "Make a new backup");
+}
+
+#[test]
+fn a_cursor_stays_on_all_nodes_if_one_of_them_uses_it_or_does_not_answer() {
+    let cluster = cluster_of([Some(1); 3]);
+    drop(cluster.subscribe(0, "old mail"));
+    let _running = cluster.subscribe(2, "old mail");
+
+    cluster.until(&FORGET, 1, "a subscriber on node 3 uses the cursor");
+    let silent = fake_node(Vec::new);
+    let urls = [cluster.url(0), &silent].join(",");
+    until(&urls, &FORGET, 1, "Nothing was changed");
+    assert_eq!(cluster.cursor_counts(), [1, 0, 1]);
+
+    let same_node_twice = [cluster.url(0); 2].join(",");
+    until(&same_node_twice, &FORGET, 0, "Node 1 has forgotten");
+    assert_eq!(cluster.cursor_counts(), [0, 0, 1]);
+}
+
+#[test]
+fn a_node_without_these_routes_is_called_too_old() {
+    let body = br#"{"status":404,"title":"Not Found","code":"not_found","effect":"none","detail":"/v1/openapi.json lists the routes"}"#;
+    let old_node = fake_node(|| response(404, body));
+
+    for args in [&FORGET[..1], &FORGET] {
+        until(&old_node, args, 1, "is too old to list or forget cursors");
+    }
+}
+
+#[test]
+fn the_notes_of_a_node_are_not_listed_as_cursors() {
+    let runtime = Runtime::new().unwrap();
+    let places = TestCluster::new(1).unwrap();
+    let id = NodeId(1);
+    let start = || {
+        runtime
+            .block_on(Raft::start(patient(places.config(id))))
+            .unwrap()
+    };
+    runtime.block_on(start().shutdown()).unwrap();
+
+    let kind = raft_storage::StoreKind::default();
+    let mut opened = raft_storage::open_folder(&places.data_dir(id), None, kind).unwrap();
+    let mut update = raft_storage::MetadataUpdate::default();
+    for name in ["mail", "\0raft of a later release"] {
+        update
+            .cursors
+            .insert(name.to_owned(), Some(raft_actor::LogIndex(1)));
+    }
+    opened.store.record(&update).unwrap();
+    drop(opened);
+
+    let raft = start();
+    let server = runtime
+        .block_on(raft_http::serve("127.0.0.1:0", &raft, Api::new()))
+        .unwrap();
+    let table = until(
+        server.url(),
+        &["cursors"],
+        0,
+        "\n1     mail    1         none",
+    );
+    assert_eq!(table.lines().count(), 2, "{table}");
+    runtime.block_on(raft.shutdown()).unwrap();
+}
