@@ -59,7 +59,9 @@ pub use batch::Batch;
 pub use database::StoreKind;
 #[cfg(feature = "rocksdb")]
 #[doc(hidden)]
-pub use database::rocks::{exit::ExitGuard, exit::GuardedDb, stall::write_batch};
+pub use database::rocks::{
+    exit::ExitGuard, exit::GuardedDb, failed_open::open_or_clean_up, stall::write_batch,
+};
 pub use error::{Cause, Damage, DurableState, InvalidWrite, OpenError, StorageError, StoredItem};
 pub use folder::space::{FolderSpace, folder_bytes};
 pub use folder::state::StateFolders;

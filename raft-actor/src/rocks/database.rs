@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use raft_storage::{ExitGuard, GuardedDb};
+use raft_storage::{ExitGuard, GuardedDb, open_or_clean_up};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ChecksumType, ColumnFamily, DBCompressionType,
@@ -50,7 +50,11 @@ impl Database {
         }
 
         let guard = ExitGuard::acquire();
-        let open = |database: &_| Db::open_cf_with_opts(database, &path, families(options));
+        let open = |database: &_| {
+            open_or_clean_up(&path, || {
+                Db::open_cf_with_opts(database, &path, families(options))
+            })
+        };
         let mut database = database_options(options)?;
         // Only `track_and_verify_wals` detects that one log file has lost its end while the next one has survived. It
         // refuses a database without a log file, such as a restored one, so opening it once must create that file.

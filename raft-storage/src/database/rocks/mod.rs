@@ -12,6 +12,7 @@
 
 mod check;
 pub(crate) mod exit;
+pub(crate) mod failed_open;
 mod options;
 mod scan;
 pub(crate) mod stall;
@@ -40,6 +41,7 @@ use crate::{
     snapshot::random_id,
 };
 use exit::{ExitGuard, GuardedDb};
+use failed_open::open_or_clean_up;
 use options::{LOG, STATE};
 
 const BACKGROUND_ERRORS_PROPERTY: &str = "rocksdb.background-errors";
@@ -136,7 +138,8 @@ impl RocksDb {
     fn open_writable(path: &Path, fresh: bool) -> Result<Self, StorageError> {
         let guard = ExitGuard::acquire();
         let families = options::column_families(&existing_families(path)?, max_file_bytes(path));
-        let db = DB::open_cf_descriptors(&options::database_options(fresh), path, families);
+        let options = options::database_options(fresh);
+        let db = open_or_clean_up(path, || DB::open_cf_descriptors(&options, path, families));
         Self::from_db(path, db, &guard, true)
     }
 
