@@ -222,6 +222,9 @@ def check_start(cluster):
     options = {"env": cluster.environment, "capture_output": True, "timeout": TIMEOUT_SECONDS}
     code = subprocess.run(cluster.command_line(host), **options).returncode
     require(str(code) in unit_setting("RestartPreventExitStatus").split(), f"exit code {code} is a restart loop")
+    # A node on a full disk exits with 1, for as long as the disk stays full.
+    restarts_after_1 = unit_setting("Restart") == "on-failure" and "1" not in unit_setting("RestartPreventExitStatus").split()
+    require(restarts_after_1 and unit_setting("StartLimitIntervalSec") == "0", "systemd gives up on a full disk")
     return "".join(cluster.wait_for(f"{url}/metrics") for url in cluster.urls)
 
 

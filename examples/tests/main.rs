@@ -9,6 +9,7 @@ mod bank;
 mod board;
 mod documents;
 mod external_state;
+mod full_disk;
 mod kv;
 mod orders;
 mod settings;

@@ -47,6 +47,8 @@ use futures_util::future::{BoxFuture, Shared};
 pub use crate::config::args::program::{parse_args, parse_args_from};
 #[doc(hidden)]
 pub use crate::config::args::secrets::exit_without_secrets;
+#[doc(hidden)]
+pub use crate::error::storage::is_out_of_space;
 use crate::platform::ReloadSignal;
 #[doc(hidden)]
 pub use crate::platform::shutdown_signal;
@@ -117,7 +119,7 @@ pub fn raise_open_files_limit() {
 ///
 /// | code | meaning |
 /// |---|---|
-/// | 1 | The node or the program has failed, and a restart can help. That includes an address that the machine does not have yet, a host name that does not resolve yet, and a certificate that is not valid yet. |
+/// | 1 | The node or the program has failed, and a restart can help. That includes a full disk, an address that the machine does not have yet, a host name that does not resolve yet, and a certificate that is not valid yet. |
 /// | 2 | The node cannot start, or the cluster refuses it. Correct the cause before a restart. |
 /// | 3 | The node was removed from the cluster. |
 pub fn exit_code(error: &(dyn Error + 'static)) -> ExitCode {
@@ -159,6 +161,23 @@ mod tests {
         let error = crate::RaftActor::start(config).await.unwrap_err();
         assert!(error.to_string().contains("cannot look up"), "{error}");
         assert_eq!(exit_code(&error), ExitCode::FAILURE);
+    }
+
+    #[test]
+    #[cfg(unix)]
+    fn a_restart_helps_if_a_disk_or_a_quota_is_full() {
+        use rustix::io::Errno;
+
+        for (errno, code) in [(Errno::NOSPC, 1), (Errno::DQUOT, 1), (Errno::ACCESS, 2)] {
+            let text = io::Error::from(errno).to_string();
+            for error in [
+                StartError::Node(NodeFailure::Storage(text.clone())),
+                StartError::FirstState(text.clone()),
+                StartError::PersistedState(text),
+            ] {
+                assert_eq!(exit_code(&error), ExitCode::from(code), "{error}");
+            }
+        }
     }
 
     #[test]

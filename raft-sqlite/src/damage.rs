@@ -11,7 +11,7 @@ use rusqlite::ffi::{
 };
 use rusqlite::{Connection, ErrorCode};
 
-use crate::{Error, ffi, schema, stack};
+use crate::{Error, ffi, full_disk, schema, stack};
 
 /// Replaces SQLite's text for `SQLITE_IOERR_DATA`, which is "disk I/O error".
 pub(crate) const WRONG_CHECKSUM: &str = "a page of the database has a wrong checksum, because the disk has changed it, or a program has opened the file for writing";
@@ -40,16 +40,13 @@ pub(crate) fn error(damage: Damage, cause: impl std::fmt::Display) -> io::Error 
     }
 }
 
-/// Converts an error of SQLite that means damage. Returns all other errors unchanged.
+/// Converts an error of SQLite that means damage or a [full disk](full_disk). Returns all other errors unchanged.
 pub(crate) fn classify(cause: Fatal) -> Fatal {
-    let code = match cause.downcast_ref::<rusqlite::Error>() {
-        Some(error) => crate::error::sqlite_code(error),
-        None => cause.downcast_ref().and_then(Error::sqlite_code),
-    };
+    let code = crate::error::sqlite_code_of(&cause);
     match code.and_then(of_code) {
         Some(damage) if code == Some(SQLITE_IOERR_DATA) => error(damage, WRONG_CHECKSUM).into(),
         Some(damage) => error(damage, cause).into(),
-        None => cause,
+        None => full_disk::explain(cause, &ffi::temporary_folder()),
     }
 }
 

@@ -233,6 +233,14 @@ pub(crate) fn sqlite_code(error: &rusqlite::Error) -> Option<i32> {
     }
 }
 
+/// Like [`sqlite_code`], for an error of any type.
+pub(crate) fn sqlite_code_of(error: &raft_actor::Fatal) -> Option<i32> {
+    match error.downcast_ref::<rusqlite::Error>() {
+        Some(error) => sqlite_code(error),
+        None => error.downcast_ref().and_then(Error::sqlite_code),
+    }
+}
+
 /// Says what to write instead, for common mistakes that SQLite or rusqlite report by themselves.
 fn add_advice(text: String) -> String {
     let advice = [

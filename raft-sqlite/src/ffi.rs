@@ -65,6 +65,13 @@ pub(crate) fn set_temporary_folder(folder: &Path) {
     TEMPORARY_FOLDER.with_borrow_mut(|current| folder.clone_into(current));
 }
 
+/// Returns this thread's folder for temporary files, or an empty path if it has none.
+pub(crate) fn temporary_folder() -> PathBuf {
+    TEMPORARY_FOLDER
+        .try_with(|folder| folder.borrow().clone())
+        .unwrap_or_default()
+}
+
 /// Runs `call`, during which this thread syncs a file whenever it has written [`wal::SYNC_BYTES`].
 pub(crate) fn sync_while_writing<T>(call: impl FnOnce() -> T) -> T {
     UNSYNCED_BYTES.set(Some(0));
@@ -150,10 +157,11 @@ fn temporary_path() -> Option<String> {
     let process = std::process::id();
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
 
-    let folder = TEMPORARY_FOLDER
-        .try_with(|folder| folder.borrow().clone())
-        .ok()
-        .filter(|folder| !folder.as_os_str().is_empty())?;
+    let folder = temporary_folder();
+    if folder.as_os_str().is_empty() {
+        return None;
+    }
+
     let path = folder.join(format!("temporary-{process}-{number}"));
     path.into_os_string().into_string().ok()
 }

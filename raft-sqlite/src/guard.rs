@@ -22,7 +22,7 @@ use rusqlite::hooks::{Action, AuthContext, Authorization};
 
 use crate::authorizer::{Access, Authorizer, ChangedTables};
 use crate::functions::Random;
-use crate::{Error, damage, ffi, stack};
+use crate::{Error, damage, ffi, full_disk, stack};
 
 /// The limits for one command. Only the steps of SQLite's virtual machine are the same on every node.
 const MAX_STEPS: u64 = 100_000_000;
@@ -277,7 +277,7 @@ pub(crate) fn is_fault(code: i32) -> bool {
 fn fault(code: i32, text: String) -> Fatal {
     match damage::of_code(code) {
         Some(damage) => damage::error(damage, text).into(),
-        None => text.into(),
+        None => full_disk::describe(code, text).into(),
     }
 }
 
@@ -334,9 +334,9 @@ pub(crate) fn on_write(bytes: u64, code: i32) {
         running.written_bytes += bytes;
         if code != SQLITE_OK {
             let error = codes::Error::new(code);
-            running
-                .fault
-                .get_or_insert_with(|| format!("cannot write to the database: {error}").into());
+            running.fault.get_or_insert_with(|| {
+                fault(code, format!("cannot write to the database: {error}"))
+            });
         }
     });
 }

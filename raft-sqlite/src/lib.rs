@@ -44,6 +44,7 @@ mod error;
 mod expressions;
 mod ffi;
 mod fingerprint;
+mod full_disk;
 mod functions;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]

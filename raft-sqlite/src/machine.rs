@@ -31,7 +31,7 @@ use crate::wal::WalCopier;
 use crate::writer::{Outcome, Writer};
 use crate::{
     Application, Connection, Context, Error, Reader, SqlOnly, checksum, compact, console, copy,
-    ffi, fingerprint, math, migration, rules, schema, schema_check, stack, statement,
+    ffi, fingerprint, full_disk, math, migration, rules, schema, schema_check, stack, statement,
 };
 
 const DATABASE: &str = "db";
@@ -142,6 +142,7 @@ impl<A> Sqlite<A> {
 impl<A: Application> Sqlite<A> {
     pub(crate) fn open_with(folder: &Path, options: &Options) -> Result<Self, Fatal> {
         stack::run(|| Self::open_in(folder, options))
+            .map_err(|error| full_disk::explain(error, folder))
     }
 
     fn open_in(folder: &Path, options: &Options) -> Result<Self, Fatal> {
@@ -527,6 +528,7 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
 
     fn restore(empty: &Path, _version: u32, from: &mut dyn Read) -> Result<(), Fatal> {
         stack::run(|| copy::restore(&empty.join(DATABASE), from))
+            .map_err(|error| full_disk::explain(error, empty))
     }
 
     fn next_deadline(batch: &mut Batch<'_, A>) -> Result<Option<u64>, Fatal> {

@@ -110,6 +110,7 @@ pub enum StartError {
 
 impl StartError {
     /// Whether the cause can end by itself. After a boot, a machine can get its address, its name and the right time late.
+    /// A full disk can get space again.
     #[doc(hidden)]
     #[must_use]
     pub fn is_temporary(&self) -> bool {
@@ -126,7 +127,7 @@ impl StartError {
                 error.problem,
                 TlsFileProblem::Certificate(CertificateProblem::NotYetValid { .. })
             ),
-            _ => false,
+            _ => storage::is_out_of_space(self),
         }
     }
 }

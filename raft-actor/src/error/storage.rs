@@ -1,5 +1,7 @@
-//! Tells apart the reasons why the log or a snapshot cannot be read.
+//! Tells apart the reasons why the log or a snapshot cannot be read or written.
 
+use std::error::Error;
+use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use raft_storage::StorageError;
@@ -25,4 +27,27 @@ pub(crate) fn is_damage(error: &StorageError) -> bool {
         && !shortages
             .iter()
             .any(|text| error.to_string().contains(text))
+}
+
+/// Whether `error` or one of its sources says that a disk is full, or that a quota is used up. The function compares texts,
+/// because the errors of RocksDB and of state machines arrive only as texts.
+#[must_use]
+pub fn is_out_of_space(error: &(dyn Error + 'static)) -> bool {
+    let phrases = [
+        "no space left",
+        "quota exceeded",
+        // Windows
+        "not enough space on the disk",
+        // SQLite
+        "database or disk is full",
+    ];
+
+    std::iter::successors(Some(error), |&cause| cause.source()).any(|cause| {
+        let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
+        let text = cause.to_string().to_lowercase();
+        matches!(
+            kind,
+            Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+        ) || phrases.iter().any(|phrase| text.contains(phrase))
+    })
 }

@@ -53,6 +53,10 @@ impl Failure {
     }
 
     pub(super) fn at_start(error: Fatal) -> Self {
+        // The program's own code can fail at a full disk too.
+        if raft_actor::service::is_out_of_space(error.as_ref()) {
+            return Self(ExitCode::FAILURE, error);
+        }
         Self(CANNOT_START.into(), error)
     }
 
