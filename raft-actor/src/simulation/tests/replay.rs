@@ -81,7 +81,9 @@ fn a_timer_from_before_the_snapshot_fires_in_the_replay() {
     single.take_snapshot();
     single.run_for(Duration::from_secs(1));
     assert_eq!(database.lock().current.timer_count, 1);
-    let expected = single.node.applier.replica().progress();
+    let mut expected = single.node.applier.replica().progress();
+    // The new process applies no command.
+    expected.last_command = LogIndex::ZERO;
     let single = SingleNode::start(config(), single.crash(), database).unwrap();
     assert_eq!(single.node.applier.replica().progress(), expected);
 }
