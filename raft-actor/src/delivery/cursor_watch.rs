@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::records::{record_updates, to_command, to_delivered};
 use super::subscription::SubscriptionLog;
+use crate::message::shell::shell_word;
 
 /// How long an event can wait for a new subscriber before the node warns.
 const MAX_WAIT: Duration = Duration::from_secs(30);
@@ -77,8 +78,9 @@ impl LostSubscriber {
                     %node,
                     "the cursor {name:?} has no subscriber, and the event of entry {event} has waited for {} s. If its \
                      handler has panicked, correct it, and restart the program. If you no longer need the cursor, run \
-                     `raftctl cursors --forget {name:?}`, or send `ForgetCursor`",
-                    MAX_WAIT.as_secs()
+                     `raftctl cursors --forget {}`, or send `ForgetCursor`",
+                    MAX_WAIT.as_secs(),
+                    shell_word(name)
                 );
                 self.state = State::Reported { event };
                 Some(event)

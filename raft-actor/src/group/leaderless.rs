@@ -11,6 +11,7 @@ use raft_core::quorum::majority;
 use crate::group::mismatch::Mismatch;
 use crate::group::view::{GroupView, Lifecycle, Peer};
 use crate::message::missing_leader::{MissingLeader, MissingVoter};
+use crate::message::shell::shell_word;
 use crate::shared::link::Link;
 
 /// How long a node must be without a leader before it logs that fact. Elections usually take less time.
@@ -138,14 +139,7 @@ fn is_quorum_lost(configuration: &Configuration, missing: &BTreeSet<NodeId>) -> 
 
 /// Returns the shell command that lets the remaining nodes, listed in `left`, continue without the missing ones.
 fn recovery_command(folder: &Path, left: &[NodeId]) -> String {
-    let folder = folder.display().to_string();
-    let is_plain = |char: char| char.is_ascii_alphanumeric() || "/._-+:@%".contains(char);
-    let folder = if folder.chars().all(is_plain) {
-        folder
-    } else {
-        format!("'{}'", folder.replace('\'', r"'\''"))
-    };
-
+    let folder = shell_word(&folder.to_string_lossy());
     let left: Vec<_> = left.iter().map(NodeId::to_string).collect();
     format!("raftctl recover {folder} --voters {}", left.join(","))
 }

@@ -13,6 +13,7 @@ mod propose;
 mod read;
 pub(crate) mod reply;
 pub(crate) mod report;
+pub(crate) mod shell;
 pub(crate) mod shorten_log;
 pub(crate) mod status;
 mod subscribe;

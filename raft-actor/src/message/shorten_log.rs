@@ -3,6 +3,7 @@
 use actix::Message;
 use raft_core::LogIndex;
 
+use super::shell::shell_word;
 use crate::errors::SnapshotError;
 
 /// Removes the commands up to an index from this node's log, whatever [`keep_log`](crate::Config::keep_log) and the
@@ -70,7 +71,8 @@ pub enum ShortenLogError {
     /// A named cursor still needs some of the commands.
     #[error(
         "the cursor {name:?} is only at entry {position}: let its subscriber catch up. If you no longer need the cursor, \
-         run `raftctl cursors --forget {name:?}`, or send `ForgetCursor`"
+         run `raftctl cursors --forget {}`, or send `ForgetCursor`",
+        shell_word(name)
     )]
     #[non_exhaustive]
     CursorBehind {

@@ -33,7 +33,7 @@ fn an_unused_cursor_that_blocks_a_shorter_log_is_named_and_can_be_forgotten() {
     let proposed = cluster.nodes[0].0.propose(Propose::of(&()).unwrap());
     cluster.runtime.block_on(proposed).unwrap();
 
-    cluster.until(&SHORTEN, 1, "run `raftctl cursors --forget \"old mail\"`");
+    cluster.until(&SHORTEN, 1, "run `raftctl cursors --forget 'old mail'`");
     let table = cluster.until(&["cursors"], 0, "\n3     old mail  ");
     assert_eq!(table.matches("  none").count(), 2, "{table}");
 

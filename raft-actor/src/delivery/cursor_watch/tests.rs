@@ -228,7 +228,7 @@ async fn the_name_of_the_cursor_and_the_remedy_are_logged_once() {
     }
 
     let text = String::from_utf8(lines.0.lock().unwrap().clone()).unwrap();
-    let remedy = "`raftctl cursors --forget \"printer\"`";
+    let remedy = "`raftctl cursors --forget printer`";
     assert_eq!(text.matches(remedy).count(), 1, "{text}");
 }
 
