@@ -1,7 +1,7 @@
 """A client for raft-actor's HTTP API, to copy into your project. It needs only Python 3.9 or later.
 
-Threads and forked processes can share a `Client`. Each request has its own connection. Commands, queries and their
-answers are values that the module `json` supports.
+Threads and forked processes can share a `Client`. It keeps its connections open, and each serves one request at a time.
+Commands, queries and their answers are values that the module `json` supports.
 """
 
 from __future__ import annotations
@@ -10,18 +10,21 @@ import base64
 import http.client
 import json
 import os
+import selectors
 import ssl
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple
-from urllib.parse import quote, urlsplit
+from urllib.parse import SplitResult, quote, urlsplit
 
 # A session lasts at least this long after its last command.
 _MIN_SESSION_SECONDS = 10
 # No server accepts a larger body.
 _MAX_BODY_BYTES = 6 << 20
+# A proxy or a firewall may drop a connection that has been idle for longer, and need not say so.
+_MAX_IDLE_SECONDS = 30
 
 
 class RaftError(Exception):
@@ -78,6 +81,79 @@ class _Reply(NamedTuple):
     sent_before: bool  # whether an earlier attempt may have reached a node
 
 
+class _IdleConnection(NamedTuple):
+    connection: http.client.HTTPConnection
+    pid: int  # the process that opened the connection
+    since: float
+
+    def is_usable(self) -> bool:
+        # After a fork, only the parent may use its connections. Closing the child's copy does not disturb the parent.
+        if self.pid != os.getpid() or time.monotonic() - self.since > _MAX_IDLE_SECONDS:
+            return False
+        # An idle connection is readable if the server has closed it. A command that was sent on it would count as
+        # possibly applied, so it could not move to a new session.
+        with selectors.DefaultSelector() as selector:
+            selector.register(self.connection.sock, selectors.EVENT_READ)
+            return not selector.select(0)
+
+
+class _Node:
+    """A URL and its idle connections. `pop` and `append` are atomic, so there is no lock for a fork to copy."""
+
+    def __init__(self, url: SplitResult, tls: ssl.SSLContext) -> None:
+        self.url, self._tls = url, tls
+        self._idle: list[_IdleConnection] = []
+
+    def connect(self, timeout: float) -> http.client.HTTPConnection:
+        """Returns an open connection, for one call of `exchange`."""
+        while idle := self._take_idle():
+            if idle.is_usable():
+                idle.connection.sock.settimeout(timeout)
+                return idle.connection
+            idle.connection.close()
+        connection = (
+            http.client.HTTPSConnection(self.url.netloc, timeout=timeout, context=self._tls)
+            if self.url.scheme == "https"
+            else http.client.HTTPConnection(self.url.netloc, timeout=timeout)
+        )
+        connection.connect()
+        return connection
+
+    def close_idle(self) -> None:
+        while idle := self._take_idle():
+            idle.connection.close()
+
+    def _take_idle(self) -> _IdleConnection | None:
+        with suppress(IndexError):
+            return self._idle.pop()
+        return None
+
+    def exchange(
+        self,
+        connection: http.client.HTTPConnection,
+        method: str,
+        path: str,
+        data: bytes | None,
+        headers: dict[str, str],
+    ) -> tuple[http.client.HTTPResponse, bytes]:
+        """Sends one request, and returns the response with its content. Then it keeps or closes the connection."""
+        is_sent = is_reusable = False
+        try:
+            # A server can reject a request and close the connection before it has read the whole body.
+            with suppress(ConnectionError, ssl.SSLEOFError):
+                connection.request(method, self.url.path + path, data, headers)
+                is_sent = True
+            response = connection.getresponse()
+            content = response.read()  # `json` decodes these bytes as UTF-8.
+            is_reusable = is_sent and not response.will_close
+            return response, content
+        finally:
+            if is_reusable:
+                self._idle.append(_IdleConnection(connection, os.getpid(), time.monotonic()))
+            else:
+                connection.close()
+
+
 class Client:
     """Sends each call to the nodes in turn, until one answers or `timeout` seconds have passed.
 
@@ -94,16 +170,17 @@ class Client:
         timeout: float = 30,
         attempt_timeout: float = 5,
     ) -> None:
-        self._nodes = [urlsplit(node.rstrip("/")) for node in nodes]
-        if not nodes or any(url.scheme not in ("http", "https") or not url.hostname for url in self._nodes):
+        urls = [urlsplit(node.rstrip("/")) for node in nodes]
+        if not nodes or any(url.scheme not in ("http", "https") or not url.hostname for url in urls):
             raise ValueError("nodes must be a list of URLs that begin with http:// or https://")
-        self._headers = {"Content-Type": "application/json", "Connection": "close"}
+        self._headers = {"Content-Type": "application/json"}
         if token is not None:
             token = token.lstrip("\ufeff")  # A file can begin with a byte order mark.
             if len(token.split()) != 1 or not token.isascii():
                 raise ValueError("the token must be one word of ASCII characters, without its permissions")
             self._headers["Authorization"] = f"Bearer {token.strip()}"
-        self._tls = tls or ssl.create_default_context()
+        tls = tls or ssl.create_default_context()
+        self._nodes = [_Node(url, tls) for url in urls]
         self._timeout, self._attempt_timeout = timeout, attempt_timeout
         self._current = 0
         # A session serves one call at a time. `pop` and `append` are atomic, so there is no lock for a fork to copy.
@@ -168,10 +245,12 @@ class Client:
                 time.sleep(0.1)
 
     def close(self) -> None:
-        """Closes this process's sessions. Call it after the last `propose`: a cluster allows 10,000 sessions."""
+        """Closes this process's sessions and connections. Always call it, because a cluster allows 10,000 sessions."""
         with suppress(RaftError):  # A session that cannot be closed expires.
             while session := self._take_session():
                 self._call("DELETE", f"/v1/sessions/{session.id}")
+        for node in self._nodes:
+            node.close_idle()
 
     def _take_session(self) -> _Session | None:
         with suppress(IndexError):
@@ -221,23 +300,13 @@ class Client:
         if data is not None and len(data) > _MAX_BODY_BYTES:
             return _Reply({"detail": f"the body has more than {_MAX_BODY_BYTES} bytes"}, "too_large", False)
         deadline = time.monotonic() + self._timeout
-        node, failures, was_sent, detail = self._current, 0, False, "no attempt was made"
+        place, failures, was_sent, detail = self._current, 0, False, "no attempt was made"
         while (remaining := deadline - time.monotonic()) > 0:
-            url, timeout = self._nodes[node], min(remaining, self._attempt_timeout)
-            connection = (
-                http.client.HTTPSConnection(url.netloc, timeout=timeout, context=self._tls)
-                if url.scheme == "https"
-                else http.client.HTTPConnection(url.netloc, timeout=timeout)
-            )
+            node = self._nodes[place]
             try:
-                with closing(connection):
-                    connection.connect()
-                    sent_before, was_sent = was_sent, True
-                    # A server can reject a request and close the connection before it has read the whole body.
-                    with suppress(ConnectionError, ssl.SSLEOFError):
-                        connection.request(method, url.path + path, data, {**self._headers, **headers})
-                    response = connection.getresponse()
-                    content = response.read()  # `json` decodes these bytes as UTF-8.
+                connection = node.connect(min(remaining, self._attempt_timeout))
+                sent_before, was_sent = was_sent, True
+                response, content = node.exchange(connection, method, path, data, {**self._headers, **headers})
                 if response.status < 300:
                     return _Reply({} if response.status == 204 else json.loads(content), None, sent_before)
                 problem = {"code": "proxy", "detail": f"status {response.status}"}
@@ -245,12 +314,13 @@ class Client:
                     problem = json.loads(content)
                 if response.status not in (408, 429, 502, 503, 504):
                     return _Reply(problem, problem["code"], sent_before)
-                detail = f"{url.netloc}: {problem['detail']}"
+                detail = f"{node.url.netloc}: {problem['detail']}"
             except (OSError, http.client.HTTPException, ValueError) as error:
-                detail = f"{url.netloc}: {error!r}"
+                detail = f"{node.url.netloc}: {error!r}"
+                node.close_idle()  # If the node's machine has failed, each of them would cost a timeout.
                 if isinstance(error, ssl.SSLCertVerificationError) and failures == len(self._nodes) - 1:
                     return _Reply({"detail": detail}, "certificate", was_sent)
-            node = self._current = (node + 1) % len(self._nodes)
+            place = self._current = (place + 1) % len(self._nodes)
             failures += 1
             if failures % len(self._nodes) == 0:
                 time.sleep(min(0.05 * failures / len(self._nodes), 0.5))

@@ -9,6 +9,7 @@ import http.client
 import json
 import os
 import re
+import socket
 import ssl
 import sys
 import threading
@@ -49,13 +50,19 @@ def is_open(session: str) -> bool:
 class Proxy(BaseHTTPRequestHandler):
     """Forwards requests to the node, and records the sessions of commands."""
 
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
     sessions: list[str]
+    # The connection of each request.
+    connections: list[socket.socket]
     # Multiplies the sequence numbers.
     step: int
     # If set, this runs instead of answering the next command.
     lose_answer: Callable[[], object] | None
 
     def forward(self) -> None:
+        Proxy.connections.append(self.connection)
         # Like an older server, the proxy sends refused commands to every client.
         headers = {"Raft-Refused": "true"}
         if proposal := self.headers["Raft-Proposal"]:
@@ -68,9 +75,11 @@ class Proxy(BaseHTTPRequestHandler):
         if proposal and (action := Proxy.lose_answer):
             Proxy.lose_answer = None
             action()
+            self.close_connection = True
             return
         self.send_response_only(status)
         self.send_header("Content-Type", "application/json" if status < 300 else "application/problem+json")
+        self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)
 
@@ -90,9 +99,12 @@ class CompactedNode(BaseHTTPRequestHandler):
 class Checks(unittest.TestCase):
     def setUp(self) -> None:
         Proxy.sessions, Proxy.step, Proxy.lose_answer = [], 1, None
+        Proxy.connections = []
         self.direct = Client([NODE], token=f"\ufeff{TOKEN}\r\n", tls=TLS, timeout=60, attempt_timeout=60)
         self.start = self.direct.query("key").position
         self.client = Client([PROXY], timeout=60, attempt_timeout=60)
+        self.addCleanup(self.direct.close)
+        self.addCleanup(self.client.close)
 
     def assert_log(self, *values: str) -> None:
         page = json.loads(send("GET", f"/v1/log?after={self.start}")[1])
@@ -121,6 +133,9 @@ class Checks(unittest.TestCase):
         self.assert_log("before", "child", "after")
         parent, child, *later = Proxy.sessions
         self.assertEqual((later, is_open(parent), is_open(child)), ([parent], True, False))
+        opened, before, *of_child, after = Proxy.connections
+        self.assertEqual({before, after}, {opened})
+        self.assertNotIn(opened, of_child)
 
     def test_threads_share_a_client_and_close_ends_all_sessions(self) -> None:
         values = [str(number) for number in range(40)]
@@ -129,6 +144,27 @@ class Checks(unittest.TestCase):
         self.assert_log(*values)
         self.assertLessEqual(len(set(Proxy.sessions)), 4)
         self.assertFalse(any(map(is_open, set(Proxy.sessions))))
+        self.assertLessEqual(len(set(Proxy.connections)), 4)
+
+    def test_all_calls_share_a_connection_until_the_client_is_closed_or_long_idle(self) -> None:
+        self.client.propose(put("first"))
+        self.assert_fails(lambda: self.client.propose("no command"), "invalid", "none")
+        self.client.query("key")
+        next(self.client.follow(self.start))
+        self.client.close()
+        self.assertEqual(len(set(Proxy.connections)), 1)
+
+        self.client.query("key")
+        with patch.object(raft_client, "_MAX_IDLE_SECONDS", -1):
+            self.client.query("key")
+        self.assertEqual(len(set(Proxy.connections)), 3)
+
+    def test_a_connection_that_the_server_has_closed_loses_no_command_of_an_expired_session(self) -> None:
+        self.client.propose(put("first"))
+        Proxy.connections[-1].shutdown(socket.SHUT_RDWR)
+        self.end_session()
+        self.client.propose(put("second"))
+        self.assert_log("first", "second")
 
     def test_sequence_numbers_go_beyond_65536(self) -> None:
         Proxy.step = 30_000
