@@ -90,7 +90,7 @@ fn the_notes_of_a_node_are_not_listed_as_cursors() {
     runtime.block_on(start().shutdown()).unwrap();
 
     let kind = raft_storage::StoreKind::default();
-    let mut opened = raft_storage::open_folder(&places.data_dir(id), None, kind).unwrap();
+    let mut opened = raft_storage::open_folder(places.data_dir(id), None, kind).unwrap();
     let mut update = raft_storage::MetadataUpdate::default();
     for name in ["mail", "\0raft of a later release"] {
         update
