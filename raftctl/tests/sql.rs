@@ -429,3 +429,34 @@ mod slow {
         );
     }
 }
+
+#[test]
+fn a_shorter_log_keeps_the_check_for_migrations_that_each_start_appends() {
+    let node = Node::open();
+    let db: Db = Db::new(node.raft.clone());
+    let log_start = || node.runtime.block_on(node.raft.status()).unwrap().log_start;
+    let shorten = || {
+        let args = [
+            "--node",
+            node.server.url(),
+            "snapshot",
+            "--shorten-log",
+            "--yes",
+        ];
+        wait_until("the shorter log", || run("", &args).status.success());
+    };
+
+    node.expect(&["--write", "INSERT INTO t VALUES (1)"], 0, "");
+    let inserted = node.runtime.block_on(node.raft.read_index()).unwrap();
+    let migrations = [
+        Migration::new("t", SCHEMA),
+        Migration::new("u", "CREATE TABLE u (v)"),
+    ];
+    node.runtime.block_on(db.migrate(&migrations[..1])).unwrap();
+    shorten();
+    assert!(log_start() <= inserted);
+
+    node.runtime.block_on(db.migrate(&migrations)).unwrap();
+    shorten();
+    assert!(log_start() > inserted);
+}

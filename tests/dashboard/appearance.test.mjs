@@ -107,6 +107,7 @@ test("waiting messages leave the box and Send inside the chat, at every width", 
     await eventually(async () => {
       const [panel, form] = await Promise.all(["#panel", "#chat-box form"].map((it) => boxOf(page, it)));
       assert.ok(form.bottom <= panel.bottom, `at ${width} px, the form ends ${form.bottom - panel.bottom} px too low`);
+      if (width > 1160 && height >= 800) assert.ok(form.bottom - panel.top < height, `at ${width} px, the chat is too tall`);
       await checkAppearance(page, `waiting-${width}`);
     });
   }

@@ -5,6 +5,7 @@
 //!
 //! Invariants:
 //! - Every applied command up to the requested index is removed, and no entry after the last of them.
+//! - SQLite's check for new migrations is no command here, because every restart of a node appends one.
 //! - Entry 1 is removed even if there is no command, because a new node would otherwise apply the log again.
 
 use actix::prelude::*;
@@ -12,6 +13,7 @@ use raft_core::LogIndex;
 
 use crate::delivery::Delivery;
 use crate::errors::{ShortenLogError, SnapshotError};
+use crate::machine::disk::prefix::is_migration_check;
 use crate::messages::ShortenLog;
 use crate::node::Node;
 use crate::subscriptions::{AppliedLog, GetAppliedLog};
@@ -94,8 +96,14 @@ async fn last_command_between(
         }
 
         for update in updates {
-            if let Update::Command { at, outcome, .. } = update
+            if let Update::Command {
+                at,
+                outcome,
+                command,
+                ..
+            } = update
                 && outcome != CommandOutcome::Refused
+                && !is_migration_check(&command)
                 && at.index <= end
             {
                 last_command = Some(at.index);

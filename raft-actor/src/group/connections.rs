@@ -39,6 +39,7 @@ impl<P: Ports> Group<P> {
 
                 self.send_report(id);
                 self.send_replica_status_to(id);
+                self.record_start(id, hello.starts);
                 self.record_connected(id);
 
                 if let Lifecycle::Forming { forming, .. } = &mut self.view.life {

@@ -51,11 +51,16 @@ impl<P: Ports> Group<P> {
             return Some(Obstacle::Converting);
         }
 
-        if let Some(duration) = self.view.applier_blocked_for() {
-            return Some(if self.memory.is_restoring() {
+        // The time is from the last tick, so it counts only if the applier has done nothing since. The applier records
+        // activity before it ends a restore or a conversion, so neither is mistaken for a stuck state machine.
+        let is_restoring = self.memory.is_restoring();
+        let index = self.memory.applying_index();
+        if let Some(duration) = self.view.applier_blocked_for()
+            && serving.has_seen_activity(self.memory.applier_activity())
+        {
+            return Some(if is_restoring {
                 Obstacle::Restoring { duration }
             } else {
-                let index = self.memory.applying_index();
                 Obstacle::Blocked { index, duration }
             });
         }

@@ -88,12 +88,11 @@ impl fmt::Display for MissingLeader {
                  that `raftctl status` shows a healthy majority there, and let it `join` again with an empty folder",
                 ids.join(", ")
             )?;
-        } else if !self.mismatched.is_empty() {
-            let ids: Vec<_> = self.mismatched.iter().map(NodeId::to_string).collect();
+        } else if let Some(running) = self.mismatched.first() {
             write!(
                 f,
-                ". Keep all data folders, and correct what keeps this node from connecting to the running node {}",
-                ids.join(", ")
+                ". Node {running} is running, so keep all data folders, and correct the cause of the refusal. The other nodes \
+                 may still have a leader"
             )?;
         } else if self.is_quorum_lost {
             write!(f, ". Start the missing voters again")?;

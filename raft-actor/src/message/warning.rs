@@ -273,8 +273,8 @@ warnings! {
     },
     /// The log takes more than three times the space that is still free. A node stops when its disk is full.
     #[error(
-        "the log takes {} MiB, and only {} MiB of its disk are free: enlarge the disk. Or find what keeps the entries: \
-         `retention_entries` or the margin, a cursor that is behind, a failing snapshot, or an outvoted state",
+        "the log takes {} MiB, and only {} MiB of its disk are free: remove other files from that disk, or enlarge it. Or \
+         find what keeps the entries: `retention_entries` or the margin, a cursor that is behind, a failing snapshot, or an outvoted state",
         log_bytes >> 20,
         free_bytes >> 20
     )]

@@ -132,12 +132,12 @@ impl SharedMemory {
     }
 
     pub(crate) fn set_restoring(&self, is_restoring: bool) {
-        self.is_restoring.store(is_restoring, Ordering::Relaxed);
+        self.is_restoring.store(is_restoring, Ordering::Release);
     }
 
     /// Whether the applier is restoring a snapshot.
     pub(crate) fn is_restoring(&self) -> bool {
-        self.is_restoring.load(Ordering::Relaxed)
+        self.is_restoring.load(Ordering::Acquire)
     }
 
     pub(crate) fn add_growth(&self, bytes: u64) {

@@ -34,6 +34,7 @@ async fn new_connections_do_not_hide_that_large_packets_are_dropped() {
         .proxy(3)
         .breaks_at_large_packets
         .store(false, SeqCst);
+    cluster[3].commit("after").await;
     wait_until("the end of the outage", async || {
         let report = cluster[1].ask_ok(GetReport::cluster()).await;
         report.members[2].condition.kind == ConditionKind::Healthy

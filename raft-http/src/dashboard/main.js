@@ -101,7 +101,7 @@ function showFailure({ problem }) {
     const reason = userToken ? "The token was refused. Enter one" : "Enter a token";
     showVerdict("This node needs a token.", "warn", `${reason} that has the permission \`read\`.`);
   } else if (problem?.code === "starting") {
-    showVerdict("The node is starting.", "warn", `It is opening its log or joining its cluster.${old}`);
+    showVerdict("The node is starting.", "warn", `It is opening its log or joining its cluster. If this lasts, see its log.${old}`);
   } else {
     const cause = problem ? sentence(problem.detail) : "The cluster may still be working.";
     const verdict = problem?.status === 403 ? "The node refuses this page." : `This page has lost ${name}.`;

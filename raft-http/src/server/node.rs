@@ -147,7 +147,7 @@ impl Shared {
 }
 
 pub(super) fn starting() -> Problem {
-    let detail = "the node is opening its log or joining its cluster: try again later";
+    let detail = "the node is opening its log or joining its cluster: try again later. If this lasts, its log says what it waits for";
     Problem::new(Code::Starting, detail)
 }
 

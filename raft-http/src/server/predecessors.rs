@@ -110,6 +110,7 @@ impl Predecessors {
             biased;
             _ = accepted.wait_for(is_accepted) => true,
             is_settled = wait_until_settled(raft, predecessor) => is_settled,
+            () = wait_until_idle(raft) => false,
             () = sleep(raft.propose_timeout()) => false,
         };
         if is_released {
@@ -177,6 +178,21 @@ async fn wait_until_settled(raft: &Raft, id: ProposalId) -> bool {
         if is_settled || is_last_lookup {
             return is_settled;
         }
+    }
+}
+
+/// Waits until the node has had nothing to apply for [`COMMIT_TIMEOUT`]. Without a majority, no lookup would end that soon.
+async fn wait_until_idle(raft: &Raft) {
+    // A predecessor on this node is usually accepted by then, which saves the request for the status.
+    sleep(MIN_LOOKUP_PAUSE).await;
+
+    let mut applied_before = None;
+    while let Ok(status) = raft.status().await {
+        if applied_before.is_some_and(|applied| applied >= status.commit) {
+            return;
+        }
+        applied_before = Some(status.applied);
+        sleep(COMMIT_TIMEOUT).await;
     }
 }
 

@@ -136,20 +136,21 @@ fn reason(report: &ClusterReport) -> String {
 }
 
 fn name_members_with_warnings(members: &[MemberReport]) -> Option<String> {
+    let count = |member: &MemberReport| member.warnings.as_ref().map_or(0, Vec::len);
     let ids: Vec<_> = members
         .iter()
-        .filter(|member| member.warnings.as_ref().is_some_and(|it| !it.is_empty()))
+        .filter(|member| count(member) > 0)
         .map(|member| member.id.to_string())
         .collect();
+    let total: usize = members.iter().map(count).sum();
 
     match &ids[..] {
         [] => None,
-        [id] => Some(format!("Node {id} has a warning.")),
-        _ if ids.len() > MAX_NAMED_MEMBERS => {
-            Some(format!("{} members have a warning.", ids.len()))
-        }
+        [id] if total == 1 => Some(format!("Node {id} has a warning.")),
+        [id] => Some(format!("Node {id} has {total} warnings.")),
+        _ if ids.len() > MAX_NAMED_MEMBERS => Some(format!("{} members have warnings.", ids.len())),
         [first @ .., last] => Some(format!(
-            "Nodes {} and {last} have a warning.",
+            "Nodes {} and {last} have warnings.",
             first.join(", ")
         )),
     }

@@ -21,6 +21,13 @@ struct NodeCursors<'a> {
     list: CursorList,
 }
 
+/// The cursors of the nodes that have answered, and the error of the first one that has not.
+#[derive(Default)]
+struct Answers<'a> {
+    nodes: Vec<NodeCursors<'a>>,
+    failure: Option<Failure>,
+}
+
 /// A cursor, and the node that has it.
 struct FoundCursor<'a> {
     client: &'a Client,
@@ -34,11 +41,14 @@ pub(super) async fn run(
     out: &mut Out,
 ) -> anyhow::Result<Exit> {
     let Some(name) = &args.forget else {
-        print_cursors(&ask_all(nodes).await?, out)?;
-        return Ok(Exit::Good);
+        return list(ask_all(nodes).await?, out);
     };
 
-    let nodes = ask_all(nodes).await.map_err(Failure::of_change)?;
+    let Answers { nodes, failure } = ask_all(nodes).await.map_err(Failure::of_change)?;
+    if let Some(failure) = failure {
+        return Err(failure.of_change().into());
+    }
+
     let found = find_unused(&nodes, name).map_err(Failure::of_change)?;
     if !args.yes {
         preview(&found, out)?;
@@ -50,6 +60,21 @@ pub(super) async fn run(
         print_answer(&answer, out)?;
     }
     Ok(Exit::Good)
+}
+
+/// Prints the cursors of the nodes that have answered. The exit code shows whether any node has not.
+fn list(Answers { nodes, failure }: Answers<'_>, out: &mut Out) -> anyhow::Result<Exit> {
+    let exit = match failure {
+        None => Exit::Good,
+        Some(failure) if nodes.is_empty() => return Err(failure.into()),
+        Some(failure) => {
+            eprintln!("raftctl: the list is incomplete: {failure}");
+            failure.exit
+        }
+    };
+
+    print_cursors(&nodes, out)?;
+    Ok(exit)
 }
 
 async fn forget(client: &Client, name: &str) -> Result<Value, Failure> {
@@ -67,8 +92,8 @@ async fn forget(client: &Client, name: &str) -> Result<Value, Failure> {
     })
 }
 
-/// Returns the cursors of each listed node. Fails unless all nodes answer, and belong to one cluster.
-async fn ask_all(clients: &[Client]) -> Result<Vec<NodeCursors<'_>>, Failure> {
+/// Asks each listed node for its cursors. Fails if the nodes belong to different clusters.
+async fn ask_all(clients: &[Client]) -> Result<Answers<'_>, Failure> {
     // Other failures are reported for each node.
     if clients.len() > 1
         && let Err(failure) = Candidates::find(clients).await
@@ -77,15 +102,22 @@ async fn ask_all(clients: &[Client]) -> Result<Vec<NodeCursors<'_>>, Failure> {
         return Err(failure);
     }
 
-    let mut nodes: Vec<NodeCursors<'_>> = Vec::new();
+    let mut answers = Answers::default();
     for answer in join_all(clients.iter().map(ask)).await {
-        let node = answer?;
-        // Two URLs can lead to the same node.
-        if !nodes.iter().any(|known| known.list.node == node.list.node) {
-            nodes.push(node);
+        match answer {
+            // Two URLs can lead to the same node.
+            Ok(node)
+                if answers
+                    .nodes
+                    .iter()
+                    .any(|it| it.list.node == node.list.node) => {}
+            Ok(node) => answers.nodes.push(node),
+            Err(failure) => {
+                answers.failure.get_or_insert(failure);
+            }
         }
     }
-    Ok(nodes)
+    Ok(answers)
 }
 
 async fn ask(client: &Client) -> Result<NodeCursors<'_>, Failure> {
@@ -122,7 +154,7 @@ fn print_cursors(nodes: &[NodeCursors<'_>], out: &mut Out) -> anyhow::Result<()>
     out.json(|| json!({ "nodes": lists }))?;
 
     if all_cursors(nodes).next().is_none() {
-        return out.line("The listed nodes have no cursors.");
+        return out.line("The nodes that have answered have no cursors.");
     }
 
     let rows = all_cursors(nodes).map(|found| {

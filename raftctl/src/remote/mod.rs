@@ -76,6 +76,11 @@ impl Failure {
         json!({ "error": self.message, "code": self.code, "effect": self.effect })
     }
 
+    /// Whether a node has answered that the request is wrong or not allowed, so that waiting does not help.
+    fn is_rejection(&self) -> bool {
+        self.code.is_some_and(|code| code.status() < 500)
+    }
+
     /// Appends a sentence about the outcome of the request to the message.
     fn with_outcome(mut self, outcome: &str) -> Self {
         self.message = format!("{}. {outcome}", self.message.trim_end_matches('.'));

@@ -30,7 +30,15 @@ pub(super) async fn wait_for(
     let started = Instant::now();
 
     loop {
-        let clusters = nodes::clusters(nodes).await?;
+        let clusters = match nodes::clusters(nodes).await {
+            Ok(clusters) => clusters,
+            // The listed nodes may be restarting, to load the secrets from a variable.
+            Err(failure) if !failure.is_rejection() && started.elapsed() < timeout => {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            Err(failure) => return Err(failure.into()),
+        };
         nodes::check_same(&clusters)?;
 
         let members = clusters[0].own_member_reports();

@@ -66,7 +66,7 @@ fn preview(members: &[Member], out: &mut Out) -> anyhow::Result<Exit> {
     let ids: Vec<_> = members.iter().map(|member| member.id.as_str()).collect();
     out.json(|| json!({ "dry_run": true, "members": ids }))?;
     out.line(printable(&format!(
-        "These members would remove all commands from their logs: {}.",
+        "These members would remove all applied commands from their logs: {}.",
         ids.join(", ")
     )))?;
     out.line(

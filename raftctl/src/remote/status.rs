@@ -114,9 +114,7 @@ pub(super) async fn watch(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exi
                 let (text, value) = describe_all(&clusters);
                 (clusters.iter().map(watched_state).collect(), text, value)
             }
-            Err(failure)
-                if printed.is_none() && failure.code.is_some_and(|code| code.status() < 500) =>
-            {
+            Err(failure) if printed.is_none() && failure.is_rejection() => {
                 return Err(failure.into());
             }
             Err(failure) => (

@@ -68,7 +68,7 @@ fn a_stopped_node_is_unreachable_and_its_last_warnings_are_dropped() {
 
     cluster.stop(3);
     cluster.expect("unreachable", "unreachable for ");
-    let status = wait_for_status(cluster.url(2), " s: start it again.");
+    let status = wait_for_status(cluster.url(2), " s: start it again, and read its log");
     assert!(!status.contains("arning"), "{status}");
 }
 
@@ -86,7 +86,10 @@ fn another_secret_is_named_and_nothing_advises_a_recovery() {
     wait_for_status(&cluster.urls(), &format!("{ours} on nodes 1 and 2"));
     wait_for_status(&cluster.urls(), &format!("{theirs} on node 3"));
 
-    let status = wait_for_status(&cluster.urls(), "connecting to the running node 1, 2");
+    let status = wait_for_status(
+        &cluster.urls(),
+        "Node 1 is running, so keep all data folders",
+    );
     assert!(status.contains("\nNode 3 reports: no leader"), "{status}");
     assert!(!status.contains("recover"), "{status}");
 }
@@ -116,7 +119,10 @@ fn a_certificate_from_another_ca_is_named() {
     let cause = "the certificate of node 3 was issued by a CA that is not trusted";
     assert!(status.contains(cause), "{status}");
 
-    let status = wait_for_status(cluster.url(3), "connecting to the running node 1, 2");
+    let status = wait_for_status(
+        cluster.url(3),
+        "Node 1 is running, so keep all data folders",
+    );
     assert!(!status.contains("recover"), "{status}");
 }
 

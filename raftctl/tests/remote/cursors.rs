@@ -59,6 +59,7 @@ fn a_cursor_stays_on_all_nodes_if_one_of_them_uses_it_or_does_not_answer() {
     cluster.until(&FORGET, 1, "a subscriber on node 3 uses the cursor");
     let silent = fake_node(Vec::new);
     let urls = [cluster.url(0), &silent].join(",");
+    until(&urls, &["cursors"], 1, "\n1     old mail  ");
     until(&urls, &FORGET, 1, "Nothing was changed");
     assert_eq!(cluster.cursor_counts(), [1, 0, 1]);
 

@@ -322,7 +322,7 @@ impl<P: ApplierPorts> Applier<P> {
             .replica
             .borrow_mut()
             .restore(self.snapshots.as_ref(), last);
-        // Without this activity, the time of the restore would count for the next command.
+        // Otherwise, the time of the restore would look like a stuck state machine.
         self.memory.record_activity();
         self.memory.set_restoring(false);
 

@@ -68,6 +68,9 @@ impl<P: ApplierPorts> Applier<P> {
                 tracing::info!("added checksums to the database in {took:?}");
             }
         }
+
+        // Otherwise, the time of the conversion would look like a stuck state machine.
+        self.memory.record_activity();
         self.ports.send_to_node(FromDelivery::ConversionEnded);
     }
 

@@ -8,6 +8,7 @@ use super::{Batch, Replica};
 use crate::ledger::time_of_day::ClockReading;
 use crate::ledger::{ApplyStep, EntryOutcome, OutOfOrder, Versions};
 use crate::machine::disk::hook::MachineCall;
+use crate::machine::disk::prefix::is_migration_check;
 use crate::machine::{EntryContext, call_catching_panic, codec, encoding_failure};
 use crate::{ApplyError, NodeFailure};
 
@@ -120,7 +121,7 @@ impl Replica {
             .is_err_and(|error| encoding_failure(error.reason()).is_none());
         if is_refused {
             self.ledger.record_refusal(at.index);
-        } else {
+        } else if !is_migration_check(command) {
             self.last_command = at.index;
         }
 

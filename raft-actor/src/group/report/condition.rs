@@ -147,7 +147,9 @@ fn unreachable(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Finding
         return Some(with_cause(&cause));
     }
     if evidence.is_port_closed {
-        return Some(with_cause("").remedy("start it again"));
+        return Some(
+            with_cause("").remedy("start it again, and read its log if it does not stay up"),
+        );
     }
 
     Some(match &member.unhealthy {
@@ -228,7 +230,7 @@ fn lack_of_space(member: &MemberReport) -> Option<Finding> {
         .div_ceil(1 << 20);
     let predicate = "lacks disk space for a snapshot";
     let finding = Finding::new(Kind::NeedsDiskSpace, "needs disk space", predicate);
-    Some(finding.remedy(format!("free {missing_mib} MiB more on its disk")))
+    Some(finding.remedy(format!("free {missing_mib} MiB or more on its disk")))
 }
 
 /// Returns why a member that answers is not healthy.
@@ -238,7 +240,13 @@ fn not_serving(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Finding
         return Some(describe_obstacle(obstacle));
     }
 
+    // Nothing arrives while the leader takes the snapshot, or while the member checks it.
+    let progress = member.details.as_ref().and_then(|it| it.snapshot_progress);
+    let expects_data = *reason != UnhealthyReason::Snapshot
+        || progress.is_some_and(|(received, total)| received < total);
+
     if evidence.is_connected
+        && expects_data
         && let Some(idle_for) = evidence.idle_for
         && idle_for >= MAX_IDLE_TIME
     {
@@ -262,7 +270,6 @@ fn not_serving(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Finding
         ));
     }
 
-    let progress = member.details.as_ref().and_then(|it| it.snapshot_progress);
     let label = match progress {
         Some((received, total)) if total > 0 => {
             format!(

@@ -75,7 +75,9 @@ pub(crate) struct PeerRecord {
     pub(crate) replica: Option<crate::group::compare::ReplicaStatus>,
     /// When the last progress report arrived on the current connection.
     pub(super) progress_at: Option<Instant>,
-    /// The last progress of the peer's log, on any connection.
+    /// How often the peer had started at its last handshake.
+    starts: u64,
+    /// The last progress of the peer's log, on any connection to its current process.
     pub(super) replication: Option<Replication>,
     /// When the oldest unanswered request was sent.
     pub(super) asked_at: Option<Instant>,
@@ -149,6 +151,16 @@ impl<P: Ports> Group<P> {
         }
 
         self.finish_reports();
+    }
+
+    /// Records the number of starts in a peer's handshake. The time before a restart is no lack of progress.
+    pub(crate) fn record_start(&mut self, id: NodeId, starts: u64) {
+        if let Some(Peer { record, .. }) = self.view.peers.get_mut(&id)
+            && record.starts != starts
+        {
+            record.starts = starts;
+            record.replication = None;
+        }
     }
 
     /// Records that a peer has sent a progress report.

@@ -3,7 +3,7 @@
 //! The age of a connection does not show that. If a network drops only large packets, each new connection succeeds, and
 //! then stalls at the first large entry.
 //!
-//! Invariant: only a status report counts as progress, never a handshake.
+//! Invariant: only a status report counts as progress, never a new connection.
 
 use std::time::{Duration, Instant};
 

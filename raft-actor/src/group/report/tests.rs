@@ -4,6 +4,7 @@ use raft_net::Frame;
 use tokio::sync::oneshot::{self, Receiver};
 
 use crate::errors::NodeEnded;
+use crate::group::serving::StatusReport;
 use crate::group::view::tests::follower_view;
 use crate::message::reply::Reply;
 use crate::messages::GetReport;
@@ -81,4 +82,20 @@ async fn only_one_report_waits_for_a_silent_peer() {
     let (asked, mut later) = ask(&mut node, 1000);
     assert_eq!(asked, [ONLINE]);
     assert!(later.try_recv().is_ok());
+}
+
+#[actix::test]
+async fn the_time_without_progress_survives_a_new_connection_but_not_a_restart_of_the_peer() {
+    let mut node = node_with_an_offline_peer();
+    let group = node.group();
+    group.record_start(ONLINE, 1);
+    group.record_progress(ONLINE, &StatusReport::default());
+
+    for (starts, is_kept) in [(1, true), (2, false)] {
+        group.record_start(ONLINE, starts);
+        assert_eq!(
+            group.view.peers[&ONLINE].record.replication.is_some(),
+            is_kept
+        );
+    }
 }

@@ -276,6 +276,13 @@ impl Serving {
         self.blocked.update(activity, now);
     }
 
+    /// Whether the applier's count of its activity was already `activity` at the last tick.
+    pub(crate) fn has_seen_activity(&self, activity: u64) -> bool {
+        self.blocked
+            .last_check
+            .is_some_and(|(seen, _)| seen == activity)
+    }
+
     /// Records that the log was truncated from index `first` on.
     pub(crate) fn on_truncated(&mut self, first: LogIndex) {
         self.last_at_start = self.last_at_start.min(first.prev());

@@ -56,8 +56,19 @@ fn the_report_encoding_is_stable_and_allows_appended_bytes() {
     ];
     assert_eq!(report.encode(None).unwrap(), [&bytes[..], b"\xc2"].concat());
 
+    let receiving = StatusReport {
+        snapshot_bytes: 5,
+        ..report
+    };
+    let encoded = receiving.encode(None).unwrap();
+    assert_eq!(encoded, [&bytes[..], b"\xc2\x05"].concat());
+    assert_eq!(
+        StatusReport::decode(&encoded),
+        Some((receiving, Labels::new()))
+    );
+
     // Older releases end the report before the hold.
-    for received in [&bytes[..], &[&bytes[..], b"\xc2more"].concat()] {
+    for received in [&bytes[..], &[&bytes[..], b"\xc2\x00more"].concat()] {
         assert_eq!(
             StatusReport::decode(received),
             Some((report, Labels::new()))

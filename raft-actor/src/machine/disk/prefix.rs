@@ -22,6 +22,15 @@ pub fn split(command: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(u32::from_be_bytes(*len) as usize)
 }
 
+/// Whether a command is only the empty list of migrations that a SQLite node proposes at each start. No subscriber needs it.
+pub(crate) fn is_migration_check(command: &[u8]) -> bool {
+    /// The last field of the prefix: `{"m": []}` in MessagePack.
+    const NO_MIGRATIONS: &[u8] = b"\x81\xa1m\x90";
+
+    split(command)
+        .is_some_and(|(prefix, typed)| typed.is_empty() && prefix.ends_with(NO_MIGRATIONS))
+}
+
 /// Returns a command without its prefix.
 pub(crate) fn strip(command: &[u8]) -> &[u8] {
     split(command).map_or(command, |(_, rest)| rest)

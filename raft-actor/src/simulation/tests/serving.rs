@@ -216,3 +216,26 @@ fn callers_do_not_wait_for_the_whole_backlog_after_the_leader_has_shut_down() {
     }
     assert_eq!(cluster.command_count(2), 4 + 120);
 }
+
+#[test]
+fn a_blocked_applier_causes_a_warning_after_ten_seconds_but_the_end_of_a_restore_does_not() {
+    let _runtime = enter_runtime();
+    let mut cluster = Cluster::new(3);
+    let kinds = |node: &mut Node| {
+        let warnings = node.group().publish_warnings();
+        warnings.iter().map(|it| it.kind()).collect::<Vec<_>>()
+    };
+
+    cluster.blocked_appliers.extend([2, 3]);
+    cluster[3].group().memory.set_restoring(true);
+    cluster.run_for(9 * SECOND);
+    assert!(kinds(&mut cluster[2]).is_empty());
+    cluster.run_for(2 * SECOND);
+    assert_eq!(kinds(&mut cluster[2]), ["StateMachineStuck"]);
+    assert!(kinds(&mut cluster[3]).is_empty());
+
+    // A peer can ask for the warnings before the next tick.
+    cluster[3].group().memory.record_activity();
+    cluster[3].group().memory.set_restoring(false);
+    assert!(kinds(&mut cluster[3]).is_empty());
+}

@@ -1,6 +1,7 @@
 //! Batches that take longer than a node waits for the commit of a predecessor.
 
-use raft_actor::{EntryContext, SimpleStateMachine};
+use raft_actor::testing::TestCluster;
+use raft_actor::{EntryContext, NodeId, SimpleStateMachine};
 use serde::{Deserialize, Serialize};
 
 use super::*;
@@ -44,6 +45,21 @@ async fn a_batch_waits_while_another_node_has_its_predecessor_and_applies_slowly
 
     tokio::join!(forward_first, forward_second);
     assert!(calls.await.into_iter().map(total).eq(2..=1025));
+}
+
+#[tokio::test]
+async fn without_a_majority_a_batch_does_not_wait_until_the_propose_timeout() {
+    let nodes = TestCluster::new(3)
+        .unwrap()
+        .configure(|config| config.propose_timeout(Duration::from_hours(1)));
+    let nodes = nodes.start_with(SlowCounter::default).await.unwrap();
+    let mut cluster = Served::serve(nodes, 3, Api::of::<SlowCounter>, |config| config).await;
+    let node = cluster.http(1);
+    let session = open_session(&node).await;
+
+    cluster.nodes.disconnect(NodeId(1));
+    let answer = crate::support::in_time(node.post("/v1/batches", batch(&session, 2, 1))).await;
+    answer.problem(503, "busy", "none");
 }
 
 mod slow {

@@ -33,16 +33,23 @@ fn member(change: impl FnOnce(&mut MemberReport)) -> MemberReport {
     member
 }
 
-fn without_space(mut member: MemberReport) -> MemberReport {
-    member.details = Some(MemberDetails {
+fn details() -> MemberDetails {
+    MemberDetails {
         age: Duration::ZERO,
         url: None,
         applied: crate::LogIndex::ZERO,
         disk_sync: None,
         snapshot_progress: None,
-        missing_disk_bytes: Some(1),
+        missing_disk_bytes: None,
         secret_fingerprints: Vec::new(),
         latency: Vec::new(),
+    }
+}
+
+fn without_space(mut member: MemberReport) -> MemberReport {
+    member.details = Some(MemberDetails {
+        missing_disk_bytes: Some(1),
+        ..details()
     });
     member
 }
@@ -71,7 +78,7 @@ fn a_lack_of_space_is_named_before_a_rebuild_that_needs_it() {
         assert_eq!(condition.label, "needs disk space");
         assert_eq!(
             condition.to_string(),
-            "Node 3 lacks disk space for a snapshot: free 1 MiB more on its disk."
+            "Node 3 lacks disk space for a snapshot: free 1 MiB or more on its disk."
         );
     }
 }
@@ -155,5 +162,28 @@ fn a_member_whose_log_does_not_grow_is_not_catching_up() {
             ..connected()
         };
         assert_eq!(condition_of(&member(|_| ()), &evidence).label, label);
+    }
+}
+
+#[test]
+fn a_snapshot_makes_no_progress_only_during_its_transfer() {
+    let evidence = Evidence {
+        idle_for: Some(Duration::from_secs(20)),
+        ..connected()
+    };
+
+    for (progress, label) in [
+        (None, "receiving a snapshot"),
+        (Some((1, 2)), "no progress for 20 s"),
+        (Some((2, 2)), "snapshot 100%"),
+    ] {
+        let receiver = member(|it| {
+            it.unhealthy = Some(UnhealthyReason::Snapshot);
+            it.details = Some(MemberDetails {
+                snapshot_progress: progress,
+                ..details()
+            });
+        });
+        assert_eq!(condition_of(&receiver, &evidence).label, label);
     }
 }
