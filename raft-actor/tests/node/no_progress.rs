@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use raft_actor::messages::GetReport;
+use raft_actor::messages::{AdvertiseUrl, GetReport};
 use raft_actor::monitoring::ConditionKind;
 
 use crate::support::{Cluster, Requests, wait_until};
@@ -35,9 +35,15 @@ async fn new_connections_do_not_hide_that_large_packets_are_dropped() {
         .breaks_at_large_packets
         .store(false, SeqCst);
     cluster[3].commit("after").await;
+
+    // Labels travel with the reports that also show the progress.
+    cluster[3]
+        .ask(AdvertiseUrl("http://three".to_owned()))
+        .await;
     wait_until("the end of the outage", async || {
         let report = cluster[1].ask_ok(GetReport::cluster()).await;
-        report.members[2].condition.kind == ConditionKind::Healthy
+        let member = &report.members[2];
+        member.condition.kind == ConditionKind::Healthy && !member.labels.is_empty()
     })
     .await;
 
