@@ -260,6 +260,7 @@ pub mod monitoring {
     pub use raft_net::{PeerStats, RoundTrip};
 
     pub use crate::message::condition::{ConditionKind, MemberCondition, MemberWarning, Severity};
+    pub use crate::message::error_text::ErrorText;
     pub use crate::message::health::{Health, NotReady};
     pub use crate::message::missing_leader::{MissingLeader, MissingVoter};
     pub use crate::message::report::{HistoryEvent, HistoryKind};
@@ -267,7 +268,7 @@ pub mod monitoring {
     pub use crate::message::report::{NodeResources, SubscriberReport};
     pub use crate::message::status::{FailureTolerance, UnhealthyReason};
     pub use crate::message::status::{NodeStatus, Phase, ReplicationProgress};
-    pub use crate::message::warning::{ErrorText, HealthWarning, WarningUrgency};
+    pub use crate::message::warning::{HealthWarning, WarningUrgency};
     pub use crate::message::watch::NodeView;
 }
 

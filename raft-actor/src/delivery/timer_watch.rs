@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use crate::ApplyError;
-use crate::message::warning::ErrorText;
+use crate::message::error_text::ErrorText;
 use crate::metrics::{Gauge, Registry};
 use crate::monitoring::HealthWarning;
 

@@ -6,6 +6,7 @@ pub(crate) mod compare;
 pub(crate) mod condition;
 pub(crate) mod cursors;
 pub(crate) mod ending;
+pub(crate) mod error_text;
 pub(crate) mod health;
 pub(crate) mod labels;
 pub(crate) mod missing_leader;

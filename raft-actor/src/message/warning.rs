@@ -12,6 +12,8 @@ use std::time::{Duration, SystemTime};
 use raft_core::LogIndex;
 use raft_net::CertificateValidity;
 
+use super::error_text::ErrorText;
+
 /// How soon an operator should act on a [`HealthWarning`]. The most urgent value sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
@@ -468,45 +470,6 @@ impl HealthWarning {
             }
             _ => None,
         }
-    }
-}
-
-/// An error message or a name, without control characters. Above 200 bytes, it is cut, and ends in `…`. Unlike a
-/// `String`, it can be part of a [`HealthWarning`], which is `Copy`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ErrorText([u8; 200]);
-
-impl ErrorText {
-    pub(crate) fn new(text: &str) -> Self {
-        let mut bytes = [0; 200];
-        let mut text = text.replace(char::is_control, " ");
-        if text.len() > bytes.len() {
-            text.truncate(text.floor_char_boundary(bytes.len() - '…'.len_utf8()));
-            text.push('…');
-        }
-
-        bytes[..text.len()].copy_from_slice(text.as_bytes());
-        Self(bytes)
-    }
-
-    /// Returns the message.
-    #[must_use]
-    pub fn as_str(&self) -> &str {
-        let valid = self.0.utf8_chunks().next().map_or("", |it| it.valid());
-        valid.trim_end_matches('\0')
-    }
-}
-
-impl std::fmt::Display for ErrorText {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
-
-impl std::fmt::Debug for ErrorText {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.as_str().fmt(f)
     }
 }
 

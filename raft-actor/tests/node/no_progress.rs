@@ -17,7 +17,7 @@ async fn new_connections_do_not_hide_that_large_packets_are_dropped() {
     cluster.wait_until_healthy().await;
 
     cluster.proxy(3).breaks_at_large_packets.store(true, SeqCst);
-    cluster[1].commit(vec![0; 100_000]).await;
+    let large = cluster[1].commit(vec![0; 100_000]).await;
 
     // The leader connects again at least once a second. The follower's connection to node 3 stays open.
     for id in [1, 2] {
@@ -34,7 +34,9 @@ async fn new_connections_do_not_hide_that_large_packets_are_dropped() {
         .proxy(3)
         .breaks_at_large_packets
         .store(false, SeqCst);
-    cluster[3].commit("after").await;
+    cluster[3]
+        .wait_for("the large entry", |status| status.applied >= large.index)
+        .await;
 
     // Labels travel with the reports that also show the progress.
     cluster[3]

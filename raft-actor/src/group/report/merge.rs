@@ -201,9 +201,10 @@ impl<P: Ports> Group<P> {
 
         // A release that reports no warnings also does not report the progress of a snapshot in time.
         let is_old_release = recent.is_some_and(|summary| summary.warnings.is_none());
-        let replication = peer
-            .and_then(|peer| peer.record.replication)
-            .filter(|_| !is_old_release);
+        let replication = match peer {
+            Some(peer) if !is_old_release => peer.record.replication,
+            _ => None,
+        };
 
         Evidence {
             observer: self.view.id,
