@@ -1,7 +1,8 @@
 //! One WebSocket. One task proposes the client's drafts, and another task sends the room's lines.
 //!
 //! Invariants:
-//! - A disconnect cancels no proposal: the drafts that have arrived are still proposed, in their order.
+//! - A disconnect cancels no proposal: the drafts that the server has read are still proposed, in their order. A reset can
+//!   discard unread ones, so a client repeats each draft that has no answer.
 //! - A socket has one proposal at a time, and actix-ws queues up to 32 outgoing messages. At these limits, only this
 //!   client waits.
 

@@ -65,8 +65,9 @@ fn a_client_that_writes_and_disconnects_loses_no_line() -> Result<()> {
             socket.0.close(None)?;
         }
         socket.0.flush()?;
-        drop(socket);
 
+        // Dropping a socket with unread events would reset it, and a reset can discard what the server has not read yet.
+        socket.0.get_ref().shutdown(std::net::Shutdown::Write)?;
         reader.read_to((round + 1) * 10)?;
     }
 
