@@ -31,6 +31,10 @@ pub(crate) fn is_damage(error: &StorageError) -> bool {
 
 /// Whether `error` or one of its sources says that a disk is full, or that a quota is used up. The function compares texts,
 /// because the errors of RocksDB and of state machines arrive only as texts.
+#[cfg_attr(
+    not(feature = "cli"),
+    allow(unreachable_pub, reason = "only `service` exports it")
+)]
 #[must_use]
 pub fn is_out_of_space(error: &(dyn Error + 'static)) -> bool {
     let phrases = [
