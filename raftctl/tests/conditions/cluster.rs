@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use raft_actor::testing::TestCluster;
 use raft_actor::{
-    ApplyError, Config, EntryContext, Fatal, FingerprintWriter, LogIndex, NodeId, Raft,
-    SnapshotWriter, StateMachine, fingerprint_of, read_snapshot, write_snapshot,
+    ApplyError, BytesStateMachine, Config, EntryContext, Fatal, FingerprintWriter, LogIndex,
+    NodeId, Raft, SnapshotWriter, StateMachine, fingerprint_of, read_snapshot, write_snapshot,
 };
 use raft_http::{Api, Server};
-use test_support::{TIMEOUT, wait_for};
+use serde::Serialize;
+use test_support::{TIMEOUT, wait_for, wait_until};
 use tokio::runtime::Runtime;
 
 use super::views::{eventually, expect_condition};
@@ -21,7 +22,7 @@ use super::views::{eventually, expect_condition};
 /// How the state machine of one node behaves.
 #[derive(Default)]
 pub(super) struct Faults {
-    /// While this is set, `apply` and `restore` do not return.
+    /// While this is set, `apply`, `restore` and `convert` do not return.
     pub(super) hangs: AtomicBool,
     pub(super) delay_ms: AtomicU64,
     /// This is the response to every command.
@@ -29,10 +30,12 @@ pub(super) struct Faults {
     /// This is part of the fingerprint.
     pub(super) hidden_state: AtomicU64,
     pub(super) version: AtomicU32,
+    /// While this is set, a database asks for a conversion.
+    pub(super) lacks_checksums: AtomicBool,
 }
 
 impl Faults {
-    fn wait(&self) {
+    pub(super) fn wait(&self) {
         thread::sleep(Duration::from_millis(self.delay_ms.load(SeqCst)));
         wait_for(2 * TIMEOUT, || (!self.hangs.load(SeqCst)).then_some(()));
     }
@@ -42,6 +45,15 @@ impl Faults {
 pub(super) struct Machine {
     commands: Vec<String>,
     faults: Arc<Faults>,
+}
+
+impl Machine {
+    fn new(faults: Arc<Faults>) -> Self {
+        Self {
+            commands: Vec::new(),
+            faults,
+        }
+    }
 }
 
 impl StateMachine for Machine {
@@ -94,6 +106,19 @@ impl Cluster {
 
     /// `configure` receives the id of each node that starts or restarts.
     pub(super) fn start_with(configure: impl Fn(Config, u64) -> Config + 'static) -> Self {
+        let cluster = Self::start_machines(configure, Machine::new);
+        cluster.apply("first");
+        for id in 1..=3 {
+            cluster.wait_until_applied(id);
+        }
+        cluster
+    }
+
+    /// Starts the nodes with another state machine than [`Machine`], and applies no command.
+    pub(super) fn start_machines<M: BytesStateMachine>(
+        configure: impl Fn(Config, u64) -> Config + 'static,
+        new_machine: impl Fn(Arc<Faults>) -> M,
+    ) -> Self {
         let ports = test_support::free_ports(3).unwrap();
         let addresses = ports.iter().map(|port| format!("127.0.0.1:{port}"));
         let mut cluster = Self {
@@ -106,7 +131,7 @@ impl Cluster {
         };
         for id in 1..=3 {
             cluster.faults(id).version.store(1, SeqCst);
-            cluster.restart(id, |config| config);
+            cluster.restart_with(id, |config| config, &new_machine);
         }
 
         eventually(|| {
@@ -119,15 +144,17 @@ impl Cluster {
                 .then_some(())
                 .ok_or(format!("{status:?}"))
         });
-        cluster.apply("first");
-        for id in 1..=3 {
-            cluster.wait_until_applied(id);
-        }
         cluster
     }
 
     pub(super) fn node(&self, id: u64) -> &Raft {
         &self.nodes[&id].0
+    }
+
+    /// Returns the address at which the other nodes connect to node `id`.
+    pub(super) fn address(&self, id: u64) -> String {
+        let (_, address) = &self.peers[id as usize - 1];
+        address.clone()
     }
 
     pub(super) fn url(&self, id: u64) -> &str {
@@ -149,6 +176,15 @@ impl Cluster {
     }
 
     pub(super) fn restart(&mut self, id: u64, change: impl FnOnce(Config) -> Config) {
+        self.restart_with(id, change, Machine::new);
+    }
+
+    pub(super) fn restart_with<M: BytesStateMachine>(
+        &mut self,
+        id: u64,
+        change: impl FnOnce(Config) -> Config,
+        new_machine: impl FnOnce(Arc<Faults>) -> M,
+    ) {
         self.stop(id);
 
         let config = Config::new(NodeId(id))
@@ -157,10 +193,7 @@ impl Cluster {
             .election_timeout(Duration::from_secs(1), Duration::from_secs(2))
             .propose_timeout(TIMEOUT);
         let config = change((self.configure)(config, id));
-        let machine = Machine {
-            commands: Vec::new(),
-            faults: Arc::clone(self.faults(id)),
-        };
+        let machine = new_machine(Arc::clone(self.faults(id)));
 
         let raft = self.runtime.block_on(Raft::start_with(config, machine));
         let raft = raft.unwrap();
@@ -170,7 +203,7 @@ impl Cluster {
     }
 
     /// Applies a command through node 1, and returns its index.
-    pub(super) fn apply(&self, command: &str) -> LogIndex {
+    pub(super) fn apply(&self, command: impl Serialize) -> LogIndex {
         let command = raft_actor::Propose::of(&command).unwrap();
         let committed = self.runtime.block_on(self.node(1).propose(command));
         committed.unwrap().index
@@ -178,8 +211,11 @@ impl Cluster {
 
     /// Waits until node `id` has applied all committed commands.
     pub(super) fn wait_until_applied(&self, id: u64) {
-        let read = self.node(id).read(|_: &Machine| ());
-        self.runtime.block_on(read).unwrap();
+        let node = self.node(id);
+        let index = self.runtime.block_on(node.read_index()).unwrap();
+        wait_until("the committed commands to be applied", || {
+            self.runtime.block_on(node.status()).unwrap().applied >= index
+        });
     }
 
     /// Expects a condition of node 3, with only the URL of node 2, a follower.

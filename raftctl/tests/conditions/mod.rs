@@ -1,6 +1,7 @@
 //! Puts a cluster into each condition, and finds the same words in the JSON, in raftctl and on the dashboard.
 
 mod cluster;
+mod state;
 mod views;
 
 use std::fs;
@@ -232,7 +233,7 @@ fn a_snapshot_shows_its_progress_and_its_restore_causes_no_warning() {
         is_offline.then_some(()).ok_or(format!("{members:?}"))
     });
     for _ in 0..20 {
-        cluster.apply(&"x".repeat(RATE as usize));
+        cluster.apply("x".repeat(RATE as usize));
     }
     for id in [1, 2] {
         cluster.wait_until_applied(id);
