@@ -1,6 +1,7 @@
 //! Puts a cluster into each condition, and finds the same words in the JSON, in raftctl and on the dashboard.
 
 mod cluster;
+mod databases;
 mod state;
 mod views;
 

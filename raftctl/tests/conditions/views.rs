@@ -29,7 +29,7 @@ pub(crate) fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T
     found.unwrap()
 }
 
-/// Removes the numbers that grow while a test runs: seconds and percentages.
+/// Removes the numbers that change while a test runs: seconds, percentages and disk space.
 fn without_progress(text: &str) -> String {
     let mut rest = text;
     let mut result = String::new();
@@ -38,7 +38,7 @@ fn without_progress(text: &str) -> String {
         let is_seconds = after
             .strip_prefix(" s")
             .is_some_and(|next| !next.starts_with(char::is_alphabetic));
-        let end = if is_seconds || after.starts_with('%') {
+        let end = if is_seconds || after.starts_with('%') || after.starts_with(" MiB") {
             start
         } else {
             rest.len() - after.len()
