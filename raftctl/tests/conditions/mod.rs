@@ -2,6 +2,7 @@
 
 mod cluster;
 mod databases;
+mod peers;
 mod state;
 mod views;
 
