@@ -90,7 +90,8 @@ STORE_SETUP = $(if $(filter segments,$(STORE)),setup,rocksdb)
 TEST = DEMO_CHAT=$(PROGRAMS)/demo-chat scripts/tests $(LOCKED) $(PACKAGES) --no-fail-fast
 # Prints the filter for the ignored tests in the modules with this name, if a command shows that this user has the privilege.
 if_privileged = $$(if $(2) 2>/dev/null; then echo $(1)::; else echo "SKIPPED: the tests in the modules $(1) need root" >&2; fi)
-PRIVILEGED_TESTS = $(call if_privileged,needs_setuid,setpriv --reuid=54321 true) $(call if_privileged,needs_mount,unshare --mount true)
+SETUID_TESTS = $(call if_privileged,needs_setuid,setpriv --reuid=54321 true)
+PRIVILEGED_TESTS = $(SETUID_TESTS) $(call if_privileged,needs_mount,unshare --mount true)
 
 .PHONY: demo test
 demo test: PROFILE := dev
@@ -308,7 +309,7 @@ upgrade: programs
 
 # Drives the page in Chromium (CHROMIUM= if it is not in PATH). Without the tools, the short form is skipped.
 # PART= selects the tests whose names match. SCREENSHOTS= is a folder for pictures of the states that the tests reach.
-# raftctl's tests that put a cluster into a condition also read the page then.
+# raftctl's tests that put a cluster into a condition also read the page then. The ignored ones need root.
 CONDITION_TESTS = conditions:: locked:: makes_the_status_show_it
 .PHONY: dashboard
 dashboard: programs
@@ -316,8 +317,9 @@ dashboard: programs
 	$(if $(SKIPPED),,released=$$(scripts/released);) \
 	set -x; RELEASED=$${released:-} DEMO_CHAT=$(PROGRAMS)/demo-chat node --test --test-concurrency=1 --test-reporter=spec \
 		$(if $(PART),--test-name-pattern="$(PART)") tests/dashboard/tests.mjs tests/dashboard/*.test.mjs; \
+	privileged=$(SETUID_TESTS); \
 	DASHBOARD_READER=$(CURDIR)/tests/dashboard/read-member.mjs THREADS_PER_CORE=1 \
-		$(TEST) --test commands -- $(if $(PART),"$(PART)",$(CONDITION_TESTS))
+		$(TEST) --test commands -- $${privileged:+--include-ignored} $(if $(PART),"$(PART)",$(CONDITION_TESTS))
 
 # The example on actix-web is a separate workspace.
 WEB_CHAT = $(LOCKED) --manifest-path examples/web-chat/Cargo.toml
