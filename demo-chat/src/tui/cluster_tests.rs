@@ -252,7 +252,7 @@ fn a_client_holds_its_messages_until_it_is_connected() {
 }
 
 #[test]
-fn a_member_with_another_secret_is_shown_in_the_words_of_the_node_and_needs_no_restart() {
+fn another_secret_is_shown_with_its_own_remedy() {
     let mut condition = MemberCondition::default();
     condition.kind = ConditionKind::OtherSecret;
     condition.severity = Severity::Critical;
