@@ -1,8 +1,10 @@
 //! Migrations as other tools write and record them.
 
+use raft_actor::messages::ShortenLog;
 use raft_actor::testing::TestCluster;
-use raft_actor::{Config, NodeId};
+use raft_actor::{Config, NodeId, Position, Update};
 use test_support::TIMEOUT;
+use test_support::asynchronous::in_time;
 
 use super::cluster::{select, start};
 use crate::command::Sql;
@@ -447,6 +449,30 @@ async fn a_migration_that_a_comment_would_hide_is_refused() {
         "line endings",
     )
     .await;
+}
+
+#[tokio::test]
+async fn a_shortened_log_keeps_the_checks_that_follow_the_last_migration() {
+    let (_cluster, db) = single().await;
+    let raft = db.raft();
+    let mut updates = raft.updates(Position::Start).await.unwrap();
+    for new_count in [1, 0, 0] {
+        assert_eq!(db.migrate(&list(&[NOTES])).await.unwrap(), new_count);
+    }
+
+    // Each call begins with a check.
+    let mut indexes = Vec::new();
+    while indexes.len() < 4 {
+        if let Update::Command { at, .. } = in_time(updates.recv()).await.unwrap() {
+            indexes.push(at.index);
+        }
+    }
+    let migration = indexes[1];
+    let last_check = indexes[3];
+
+    let request = ShortenLog::through(last_check);
+    raft.shorten_log(request).await.unwrap();
+    assert_eq!(raft.status().await.unwrap().log_start, migration);
 }
 
 mod slow {

@@ -291,3 +291,29 @@ fn a_request_times_out_for_good_if_the_cluster_commits_nothing() {
     cluster.run_for(Duration::from_secs(5));
     assert_eq!(cluster[1].status().log_start, LogIndex::ZERO);
 }
+
+/// Every snapshot keeps the entries after the last command, so a restart of a SQLite node must not move it.
+#[test]
+fn the_check_for_migrations_does_not_count_as_the_last_command() {
+    // These prefixes have `nil` in place of the time.
+    const NO_MIGRATIONS: &[u8] = b"\x92\xc0\x81\xa1m\x90";
+    const ONE_MIGRATION: &[u8] = b"\x92\xc0\x81\xa1m\x91\x90";
+    const NO_STATEMENTS: &[u8] = b"\x92\xc0\x81\xa1s\x90";
+
+    let _runtime = enter_runtime();
+    let (mut single, _) = SingleNode::with_database(config(), 0);
+    let prefixed = |prefix, typed: &[u8]| Propose::new(typed.to_vec()).with_prefix(prefix).command;
+
+    for command in [
+        prefixed(ONE_MIGRATION, b""),
+        prefixed(NO_STATEMENTS, b""),
+        prefixed(NO_MIGRATIONS, COMMAND),
+        NO_MIGRATIONS.into(),
+    ] {
+        let index = single.commit(&command);
+        single.commit(&prefixed(NO_MIGRATIONS, b""));
+
+        let progress = single.node.applier.replica().progress();
+        assert_eq!(progress.last_command, index, "{command:?}");
+    }
+}
