@@ -6,6 +6,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 mod cursors;
+mod secret;
 mod shorten_log;
 
 use crate::common::{patient, run, told};
