@@ -247,6 +247,8 @@ fn urls_of_different_clusters_are_shown_and_otherwise_refused() {
     fs::write(&token, TOKEN).unwrap();
     let refusal = r#""code":"other_cluster""#;
     until(&open, &["members", "--json"], 1, refusal);
+    until(&open, &["cursors", "--json"], 1, refusal);
+    until(&open, &["cursors", "--forget", "a", "--json"], 1, refusal);
     for args in [
         &["backup", &file][..],
         &["backup", &file, "--stale"],

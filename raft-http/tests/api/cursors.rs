@@ -3,7 +3,7 @@
 use raft_actor::Position;
 use serde_json::json;
 
-use crate::support::Served;
+use crate::support::{Served, eventually};
 
 const FORGET: &str = "/v1/node/forget-cursor";
 
@@ -23,6 +23,12 @@ async fn a_cursor_is_listed_and_can_be_deleted_once_it_is_unused() {
     in_use.problem(409, "conflict", "none");
 
     drop(updates);
+    eventually(async || {
+        let list = http.get("/v1/node/cursors").await.ok();
+        (list["cursors"][0]["is_in_use"] == false).then_some(())
+    })
+    .await;
+
     let path = format!("{FORGET}?dry_run=true");
     let no_dry_run = http.post(&path, json!({ "name": name })).await;
     no_dry_run.problem(400, "invalid", "none");

@@ -56,6 +56,8 @@ fn a_cursor_stays_on_all_nodes_if_one_of_them_uses_it_or_does_not_answer() {
     drop(cluster.subscribe(0, "old mail"));
     let _running = cluster.subscribe(2, "old mail");
 
+    let misspelt = ["cursors", "--forget", "old", "--yes"];
+    cluster.until(&misspelt, 1, "no listed node has the cursor");
     cluster.until(&FORGET, 1, "a subscriber on node 3 uses the cursor");
     let silent = fake_node(Vec::new);
     let urls = [cluster.url(0), &silent].join(",");
