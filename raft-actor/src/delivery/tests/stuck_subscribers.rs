@@ -89,6 +89,10 @@ async fn a_handler_that_hangs_causes_a_warning_until_the_subscription_is_cancell
 
     subscription.cancel();
     subscription.ended().await;
+
+    // Only the periodic check of `Delivery` can end the warning here.
+    let has_no_warning = async || MEMORY.with(|memory| memory.warnings()).is_empty();
+    wait_until("the end of the warning", has_no_warning).await;
     assert_eq!(warning_after(&delivery, 30).await, None);
 }
 
@@ -116,8 +120,34 @@ async fn progress_resets_the_time() {
 }
 
 #[actix::test]
+async fn progress_within_a_batch_resets_the_time() {
+    let delivery = with_twenty_entries();
+    let subscription = subscribe(&delivery, 5).await;
+    assert_eq!(warning_after(&delivery, 15).await, None);
+
+    // A stream reports each event that it hands out.
+    subscription.ending.set_received(LogIndex(7));
+    assert_eq!(warning_after(&delivery, 15).await, None);
+    assert_eq!(
+        warning_after(&delivery, 15).await,
+        Some(("printer".to_owned(), 7))
+    );
+}
+
+#[actix::test]
 async fn an_idle_log_causes_no_warning() {
     let delivery = with_twenty_entries();
+    subscribe(&delivery, 22).await;
+    assert_eq!(warning_after(&delivery, 60).await, None);
+}
+
+#[actix::test]
+async fn an_event_that_a_later_subscriber_has_handled_causes_no_warning() {
+    let delivery = with_twenty_entries();
+    let subscription = subscribe(&delivery, 5).await;
+    subscription.cancel();
+    subscription.ended().await;
+
     subscribe(&delivery, 22).await;
     assert_eq!(warning_after(&delivery, 60).await, None);
 }
