@@ -51,4 +51,9 @@ mod tests {
         let cut = ErrorText::new(&format!("{longest}!"));
         assert_eq!(cut.as_str(), format!("{}…", "é".repeat(98)));
     }
+
+    #[test]
+    fn control_characters_become_spaces() {
+        assert_eq!(ErrorText::new("a\n\x1bb\0").as_str(), "a  b ");
+    }
 }

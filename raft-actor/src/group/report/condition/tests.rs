@@ -166,6 +166,17 @@ fn a_member_whose_log_does_not_grow_is_not_catching_up() {
 }
 
 #[test]
+fn a_member_without_a_connection_is_not_called_connected() {
+    let evidence = Evidence {
+        idle_for: Some(Duration::from_secs(20)),
+        is_connected: false,
+        ..connected()
+    };
+    let condition = condition_of(&member(|_| ()), &evidence);
+    assert_eq!(condition.kind, Kind::CatchingUp);
+}
+
+#[test]
 fn a_snapshot_makes_no_progress_only_during_its_transfer() {
     let evidence = Evidence {
         idle_for: Some(Duration::from_secs(20)),

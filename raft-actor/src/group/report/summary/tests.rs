@@ -116,6 +116,29 @@ fn warnings_and_the_obstacle_come_last_and_survive_what_a_later_release_adds() {
 }
 
 #[test]
+fn warnings_are_cut_and_cleaned_but_keep_their_urgency() {
+    for urgency in [
+        WarningUrgency::Now,
+        WarningUrgency::Today,
+        WarningUrgency::Wait,
+    ] {
+        let sent = MemberWarning {
+            kind: "K\x1b".to_owned(),
+            urgency,
+            // The limit is in the middle of the last character.
+            text: "t".repeat(MAX_WARNING_BYTES - 1) + "é",
+        };
+        let summary = received(|it| it.warnings = Some(vec![sent; MAX_WARNINGS + 1]));
+        let warnings = summary.unwrap().warnings.unwrap();
+
+        assert_eq!(warnings.len(), MAX_WARNINGS);
+        assert_eq!(warnings[0].kind, "K ");
+        assert_eq!(warnings[0].urgency, urgency);
+        assert_eq!(warnings[0].text, "t".repeat(MAX_WARNING_BYTES - 1));
+    }
+}
+
+#[test]
 fn long_lists_are_refused() {
     let member = &example().members[&NodeId(10)];
     let event = &example().events[0];
