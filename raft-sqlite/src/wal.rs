@@ -15,6 +15,7 @@
 
 use std::cell::RefCell;
 use std::fs::File;
+use std::io::{self, Seek as _, SeekFrom};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -165,7 +166,7 @@ impl WalCopier {
     /// and stay there if the write is undone.
     pub(crate) fn find_surplus(&self, writer: &Connection) -> Result<Option<Surplus>, Fatal> {
         let expected_bytes = KEPT_FILE_BYTES.max(self.committed_file_bytes()) + COPY_BYTES;
-        if self.wal_file.metadata()?.len() <= expected_bytes {
+        if self.file_bytes()? <= expected_bytes {
             return Ok(None);
         }
 
@@ -178,10 +179,16 @@ impl WalCopier {
         // The lock keeps other programs from appending pages. If one already has, the end is not known.
         let lock = Transaction::new_unchecked(writer, TransactionBehavior::Immediate)?;
         let end = self.committed_file_bytes();
-        if data_version(&lock)? == surplus.data_version && self.wal_file.metadata()?.len() > end {
+        if data_version(&lock)? == surplus.data_version && self.file_bytes()? > end {
             self.wal_file.set_len(end)?;
         }
         Ok(lock.rollback()?)
+    }
+
+    /// Returns the size of the file. `metadata` would also read its times. Linux then records the exact time of the next
+    /// write, and that change to the inode slows down the syncs of the log.
+    fn file_bytes(&self) -> io::Result<u64> {
+        (&self.wal_file).seek(SeekFrom::End(0))
     }
 
     /// Returns where the writer's last commit ends in the file.
