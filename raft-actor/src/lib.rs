@@ -155,7 +155,7 @@ pub use {
     machine::snapshot_file::{SnapshotRest, skip_to_state},
     raft_net::LogRateLimiter,
     raft_storage::offline::SqliteLeftover,
-    raft_storage::platform::free_bytes,
+    raft_storage::platform::{BackgroundSync, free_bytes},
     tools::{log_times::LogTimes, printable::printable, sql},
 };
 

@@ -4,10 +4,10 @@
 //! It has [checksums](checksum) if its original has them, except for a first state.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::path::Path;
 
-use raft_actor::{Damage, Fatal, SqliteLeftover};
+use raft_actor::{BackgroundSync, Damage, Fatal, SqliteLeftover};
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 use tempfile::NamedTempFile;
@@ -21,9 +21,9 @@ use crate::{
 pub(crate) type Setup = fn(&Connection) -> rusqlite::Result<()>;
 
 const FILE_HEADER: &[u8; 16] = b"SQLite format 3\0";
-/// A copy is synced after this many pages. Otherwise, the kernel would write a large copy at once, and the syncs of the
-/// log would wait for that.
-const PAGES_PER_STEP: i32 = 1024;
+const PAGES_PER_STEP: i32 = 256;
+/// With the 8 KiB of [`io::copy`], the system calls would take longer than the copying.
+const BUFFER_BYTES: usize = 256 << 10;
 
 /// Opens a database for reading. The connection keeps seeing the current state.
 pub(crate) fn open_pinned(file: &Path) -> rusqlite::Result<OwnedConnection> {
@@ -57,14 +57,20 @@ impl Copy {
             "PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF",
         )?;
 
+        let page_bytes: u32 = pinned.pragma_query_value(None, "page_size", |row| row.get(0))?;
+        let step_bytes = u64::from(page_bytes) * u64::from(PAGES_PER_STEP.cast_unsigned());
+        let mut sync = BackgroundSync::default();
+        let after_step = || sync.record_written(file.as_file(), step_bytes);
+
         // Only the check of the copy shows whether a damaged page is in use.
-        let mut copy = || copy_pages(pinned, &mut db, || file.as_file().sync_data());
+        let copy = || copy_pages(pinned, &mut db, after_step);
         let (copied, has_damaged_page) = if has_checksums {
             ffi::copy_damaged_pages(copy)
         } else {
             (copy(), false)
         };
         copied?;
+        sync.finish()?;
 
         // The copied pages say that the file uses a WAL. A connection must read the file before it can change the
         // journal mode. The check must then read each page from the file, and not from the cache.
@@ -122,7 +128,7 @@ impl Copy {
 pub(crate) fn copy_pages(
     from: &Connection,
     to: &mut Connection,
-    between_steps: impl Fn() -> io::Result<()>,
+    mut between_steps: impl FnMut() -> io::Result<()>,
 ) -> Result<(), Fatal> {
     let backup = Backup::new(from, to)?;
     loop {
@@ -152,7 +158,10 @@ pub(crate) fn write_snapshot(
     });
     let (file, finding) = checked.map_err(|error| io::Error::other(damage::classify(error)))?;
 
-    io::copy(&mut file.reopen()?, to)?;
+    io::copy(
+        &mut BufReader::with_capacity(BUFFER_BYTES, file.reopen()?),
+        to,
+    )?;
     match finding {
         Some(finding) => Err(io::Error::other(finding)),
         None => Ok(()),

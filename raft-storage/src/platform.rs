@@ -8,6 +8,8 @@
 //! - The name of a deleted file is gone at once, and whoever has the file open can still read it.
 //! - Lock files are empty and are never read, because a lock on Windows also prevents reading.
 
+mod background_sync;
+
 use std::{
     fs::File,
     io::{self, ErrorKind},
@@ -18,6 +20,7 @@ use std::{
 
 #[cfg(test)]
 use crate::sync_test::record as record_sync;
+pub use background_sync::BackgroundSync;
 pub use system::*;
 
 /// Files and folders that a system creates by itself, even on an empty disk. The list is the same everywhere, because

@@ -8,11 +8,12 @@ use super::{
     format,
     reader::SnapshotReader,
 };
-use crate::{StorageError, folder::files::private_file_options, folder::sync_folder, platform};
-
-/// The file is synced whenever this many bytes have been written. If a large file were only synced at the end, a sync
-/// of the log would have to wait for all its data, because file systems preserve the order of these writes.
-const SYNC_EVERY_BYTES: u64 = 4 << 20;
+use crate::{
+    StorageError,
+    folder::files::private_file_options,
+    folder::sync_folder,
+    platform::{self, BackgroundSync},
+};
 
 /// A snapshot file that is being written, under a temporary name.
 pub(super) struct SnapshotWriter {
@@ -22,7 +23,7 @@ pub(super) struct SnapshotWriter {
     /// The temporary file, or `None` after it was renamed or deleted.
     file: Option<File>,
     chunk_buffer: Vec<u8>,
-    unsynced_bytes: u64,
+    sync: BackgroundSync,
     failure: Option<StorageError>,
 }
 
@@ -52,7 +53,7 @@ impl SnapshotWriter {
             path,
             file: Some(file),
             chunk_buffer: Vec::with_capacity(CHUNK_BYTES),
-            unsynced_bytes: 0,
+            sync: BackgroundSync::default(),
             failure: None,
             info,
         };
@@ -65,29 +66,22 @@ impl SnapshotWriter {
         self.file.as_mut().ok_or(StorageError::Closed)
     }
 
-    /// Writes the byte slices to the file, and syncs the file once enough unsynced bytes have accumulated.
+    /// Writes the byte slices to the file, which is synced in parts.
     fn write_slices(&mut self, parts: &[&[u8]]) -> Result<(), StorageError> {
-        let path = self.path.clone();
+        let bytes = parts.iter().map(|part| part.len() as u64).sum();
         if let Some(data_dir) = self.files.dir.parent() {
             // The size of a state in memory is not known in advance.
-            let bytes = parts.iter().map(|part| part.len() as u64).sum();
             crate::FolderSpace::make_room_for_chunk(data_dir, bytes);
         }
 
+        let file = self.file.as_mut().ok_or(StorageError::Closed)?;
         for part in parts {
-            self.file()?
-                .write_all(part)
-                .map_err(StorageError::io("write", &path))?;
-            self.unsynced_bytes += part.len() as u64;
+            file.write_all(part)
+                .map_err(StorageError::io("write", &self.path))?;
         }
-
-        if self.unsynced_bytes >= SYNC_EVERY_BYTES {
-            self.unsynced_bytes = 0;
-            self.file()?
-                .sync_data()
-                .map_err(StorageError::io("sync", &path))?;
-        }
-        Ok(())
+        self.sync
+            .record_written(file, bytes)
+            .map_err(StorageError::io("sync", &self.path))
     }
 
     /// Writes the buffered data to the file as the next chunk.
@@ -126,6 +120,9 @@ impl SnapshotWriter {
         self.write_slices(&[&trailer])?;
 
         let path = self.path.clone();
+        self.sync
+            .finish()
+            .map_err(StorageError::io("sync", &path))?;
         platform::sync_all(self.file()?, &path).map_err(StorageError::io("sync", &path))?;
 
         // The lock prevents the store from being closed in the meantime. Once the store is closed, the folder may

@@ -11,6 +11,7 @@ use anyhow::Context as _;
 use raft_http::wire::Code;
 use raft_http::{Client, Download};
 use raft_storage::offline::{self, BackupSummary};
+use raft_storage::platform::BackgroundSync;
 use tempfile::NamedTempFile;
 use tokio::time::timeout;
 
@@ -157,6 +158,7 @@ async fn receive(mut download: Download, mut file: &File) -> anyhow::Result<()> 
         .map(|total| format!(" of {}", text::size(total)))
         .unwrap_or_default();
 
+    let mut sync = BackgroundSync::default();
     let mut received = 0;
     let mut shown = Instant::now();
     loop {
@@ -166,10 +168,12 @@ async fn receive(mut download: Download, mut file: &File) -> anyhow::Result<()> 
         };
         let ended = || format!("the download ended after {}{total}", text::size(received));
         let Some(chunk) = chunk.with_context(ended)? else {
-            return Ok(());
+            return sync.finish().context("cannot sync the file");
         };
 
         file.write_all(&chunk).context("cannot write the file")?;
+        sync.record_written(file, chunk.len() as u64)
+            .context("cannot sync the file")?;
         received += chunk.len() as u64;
         if shown.elapsed() >= PROGRESS_INTERVAL {
             show_progress(&format!("Downloaded {}{total}", text::size(received)));
