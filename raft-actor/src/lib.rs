@@ -150,7 +150,7 @@ pub use {
     machine::disk::conversion::IsCancelled,
     machine::disk::damage::{Damage, StateError},
     machine::disk::prefix::split as split_prefix,
-    machine::fingerprint::Pacer,
+    machine::pace::{Pace, Pacer},
     machine::query::QueryContext,
     machine::snapshot_file::{SnapshotRest, skip_to_state},
     raft_net::LogRateLimiter,

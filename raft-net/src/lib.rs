@@ -108,7 +108,7 @@ pub use refusal::Refusal;
 pub use snapshot::{
     ChunkSink, ChunkSource, NotTaken, ReceptionStats, SnapshotArrived, SnapshotOffer,
     SnapshotProgress, SnapshotReceiver, SnapshotSender, SnapshotSent, SnapshotTransfer,
-    TransferError, WhyNotTaken,
+    TransferError, TransferRate, WhyNotTaken,
 };
 #[doc(hidden)]
 pub use span::optional_span;

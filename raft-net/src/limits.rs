@@ -78,9 +78,6 @@ pub struct Limits {
     pub backoff_min: Duration,
     /// The maximum delay between attempts to connect.
     pub backoff_max: Duration,
-    /// The rate at which this node sends snapshots to all peers together, in bytes per second, or `None` for no limit.
-    /// Values below 128 KiB count as 128 KiB, so that no chunk exceeds the timeout of the receiver.
-    pub snapshot_bytes_per_s: Option<u64>,
     /// The largest snapshot that this node receives, in bytes. Larger ones are refused
     /// ([`WhyNotTaken::TooLarge`](crate::WhyNotTaken::TooLarge)).
     pub snapshot_bytes_max: u64,
@@ -130,7 +127,6 @@ impl Default for Limits {
             batch_bytes_max: 256 << 10,
             backoff_min: Duration::from_millis(20),
             backoff_max: Duration::from_secs(1),
-            snapshot_bytes_per_s: None,
             snapshot_bytes_max: 1 << 40,
             snapshot_chunk_timeout: Duration::from_secs(30),
             snapshot_finish_timeout: Duration::from_secs(120),

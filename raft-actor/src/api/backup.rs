@@ -3,7 +3,7 @@
 //! Invariant: a separate thread reads the data folder, as another process would. The node's actors take no part in that.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use actix::{AsyncContext as _, Handler, Message, ResponseFuture};
 use raft_storage::offline::{BackupStream, OfflineError};
@@ -31,6 +31,8 @@ const BLOCKED_MACHINE_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// If the snapshot fails, or if the state machine is blocked during a stale backup, the backup contains the previous
 /// snapshot and the log. If the previous snapshot is only a checkpoint, which lacks the database, the backup fails.
+///
+/// Writing the backup [slows down](crate::Config::max_snapshot_bytes_per_second) while the cluster has clients.
 ///
 /// An [outvoted](OfflineError::Outvoted) node gives no backup, not even a stale one. A node whose state is
 /// [in the minority](crate::monitoring::HealthWarning::ReplicasDiffer) does give one, because it can be right.
@@ -86,6 +88,7 @@ impl Handler<OpenBackup> for RaftActor {
         let dir = self.node.send(GetDataFolder);
         let actor = ctx.address();
         let node = self.node.clone();
+        let rate = self.memory.transfer_rate.clone();
 
         Box::pin(async move {
             let dir = dir
@@ -117,6 +120,8 @@ impl Handler<OpenBackup> for RaftActor {
                 .map_err(|_| ReadError::Busy)?;
 
             let opened = opened.await.map_err(|_| ReadError::NodeEnded)?;
+            let keep_to_rate = move |bytes| std::thread::sleep(rate.reserve(bytes, Instant::now()));
+            let opened = opened.map(|backup| backup.after_each_write(keep_to_rate));
             opened.map_err(|error| match (error, prepared) {
                 (OfflineError::Checkpoint { .. }, Ok(Err(error @ SnapshotError::Write(_)))) => {
                     BackupError::Snapshot(error)

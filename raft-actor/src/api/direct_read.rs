@@ -40,6 +40,7 @@ impl Raft {
         let reads = &self.shared.memory.direct_reads;
         let handle = |sees_own_writes| reads.handle(sees_own_writes)?.downcast().ok();
         if is_stale && let Some(handle) = handle(true) {
+            self.shared.memory.record_client_read();
             return Ok(Some(handle));
         }
 
@@ -51,5 +52,48 @@ impl Raft {
             result => result?,
         }
         Ok(handle(false))
+    }
+}
+
+#[cfg(all(test, feature = "rocksdb"))]
+mod tests {
+    use test_support::asynchronous::wait_until;
+
+    use super::*;
+    use crate::rocks::{Application, Rocks, Transaction};
+    use crate::{ApplyError, Config, EntryContext, OnDisk};
+
+    struct Empty;
+
+    impl Application for Empty {
+        type Command = ();
+        type Response = ();
+
+        fn apply(_: &Transaction<'_>, _: EntryContext, (): ()) -> Result<(), ApplyError> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test]
+    async fn stale_reads_slow_down_the_background_work_although_they_send_no_message() {
+        let folder = tempfile::tempdir().unwrap();
+        let config = Config::at("memory/direct-read:1").lead();
+        let machine = OnDisk::<Rocks<Empty>>::new();
+        let raft = Raft::start_with(config.data_dir(folder.path()), machine);
+        let raft = raft.await.unwrap();
+        let read = || Rocks::<Empty>::read(&raft, Consistency::Stale);
+        let is_slowed_down = || raft.shared.memory.transfer_rate.limit().is_some();
+
+        // Only the first read can have to wait for the database.
+        read().await.unwrap();
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        wait_until("full speed", async || !is_slowed_down()).await;
+
+        wait_until("a lower speed", async || {
+            read().await.unwrap();
+            is_slowed_down()
+        })
+        .await;
+        raft.shutdown().await.unwrap();
     }
 }

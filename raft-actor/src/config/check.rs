@@ -10,8 +10,8 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_net::{AddressProblem, TlsName, is_within_process};
 
-use super::Config;
 use super::wording::SettingSyntax;
+use super::{BackgroundRate, Config};
 use crate::message::labels;
 
 /// A setting's current value and its allowed range.
@@ -77,6 +77,15 @@ impl<T> NumericSetting<T> for Option<T> {
 impl NumericSetting<u64> for usize {
     fn get(self) -> Option<u64> {
         Some(self as u64)
+    }
+}
+
+impl NumericSetting<u64> for BackgroundRate {
+    fn get(self) -> Option<u64> {
+        match self {
+            Self::Limited(rate) => Some(rate),
+            Self::Auto | Self::Unlimited => None,
+        }
     }
 }
 

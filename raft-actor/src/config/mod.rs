@@ -80,6 +80,16 @@ impl Default for SnapshotPolicy {
     }
 }
 
+/// The value of [`Config::max_snapshot_bytes_per_second`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BackgroundRate {
+    /// There is a limit only while the cluster has clients.
+    Auto,
+    /// In bytes per second.
+    Limited(u64),
+    Unlimited,
+}
+
 /// How [`RaftActor::start`](crate::RaftActor::start) starts a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum StartMode {

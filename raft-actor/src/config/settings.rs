@@ -28,7 +28,7 @@ use super::check::{SettingRange, SettingValue};
 use super::step::StepHook;
 #[cfg(feature = "cli")]
 use super::text;
-use super::{SnapshotPolicy, StartMode, Store, TICK};
+use super::{BackgroundRate, SnapshotPolicy, StartMode, Store, TICK};
 
 const DAY: Duration = Duration::from_hours(24);
 /// The upper limit for settings that count entries. A larger value is certainly a mistake, such as a wrong unit.
@@ -313,9 +313,10 @@ settings! {
         range: Bytes(config.max_command_bytes as u64, MAX_BYTES_SETTING), "the longest command must fit";
     }
 
-    max_snapshot_bytes_per_second: Option<u64> = Some(32 << 20) => {
-        flag: "SIZE|off", text::allow_off(text::parse_byte_size), default "32MiB";
-        help: "How many bytes of snapshots this node sends per second, to all other nodes together. off sets no limit";
+    max_snapshot_bytes_per_second: BackgroundRate = BackgroundRate::Auto => {
+        flag: "SIZE|auto|off", text::parse_background_rate, default "auto";
+        help: "How many bytes per second this node sends as snapshots and backups together, and reads for a comparison. \
+               auto means 32MiB while the cluster has clients, and no limit otherwise. off sets no limit";
         range: Bytes(64 << 10, MAX_BYTES_SETTING), "at a lower rate, a node might never catch up with the log";
     }
 

@@ -11,7 +11,7 @@ use raft_core::NodeId;
 use raft_net::AddressProblem;
 use raft_storage::StoreKind;
 
-use super::StartMode;
+use super::{BackgroundRate, StartMode};
 
 pub(super) fn parse_number(text: &str) -> Result<u64, String> {
     // Check for digits first, because `str::parse` would also accept a leading sign.
@@ -126,6 +126,17 @@ pub(super) fn allow_off<T>(
         text => parse(text)
             .map(Some)
             .map_err(|error| format!("{error} (\"off\" is allowed too)")),
+    }
+}
+
+/// Parses a size, `auto` or `off`.
+pub(super) fn parse_background_rate(text: &str) -> Result<BackgroundRate, String> {
+    match text {
+        "auto" => Ok(BackgroundRate::Auto),
+        "off" => Ok(BackgroundRate::Unlimited),
+        size => parse_byte_size(size)
+            .map(BackgroundRate::Limited)
+            .map_err(|error| format!("{error} (\"auto\" and \"off\" are allowed too)")),
     }
 }
 

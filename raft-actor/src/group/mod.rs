@@ -34,6 +34,7 @@ pub(crate) mod notes;
 pub(crate) mod observer;
 mod obstacle;
 pub(crate) mod only_voter;
+mod pace;
 pub(crate) mod proposals;
 pub(crate) mod reads;
 pub(crate) mod refused;
@@ -103,6 +104,7 @@ pub(crate) struct Group<P: Ports> {
     pub(crate) notes: notes::StoredNotes,
     pub(crate) comparer: crate::group::compare::Comparer,
     pub(crate) conversion: conversion::Conversion,
+    pub(crate) pace: pace::PaceControl,
     pub(crate) version_upgrade: UpgradeState,
     pub(crate) timer: TimerState,
     pub(crate) system_clock: time_of_day::ClockState,

@@ -292,6 +292,10 @@ impl PendingReads {
 impl<P: Ports> Group<P> {
     /// Queues a read without processing it yet, so that reads that arrive together are confirmed together.
     pub(crate) fn queue_read(&mut self, job: ReadJob) {
+        if !job.is_for_operator {
+            self.memory.record_client_read();
+        }
+
         self.pending_reads.queued.push(job);
         if self.pending_reads.queued.len() == 1 {
             self.ports.wake(WakeReason::Reads);

@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Weak;
-use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_128;
 
 use super::disk::damage::StateError;
+use super::pace::{Pace, Pacer};
 use super::{call_catching_panic, stack};
 
 #[cfg(test)]
@@ -26,17 +26,8 @@ const MAX_PARTS: usize = 400;
 const MAX_NAME_BYTES: usize = 100;
 /// The part that has the rows of all parts beyond [`MAX_PARTS`].
 const OTHER_PARTS: &str = "(other parts)";
-/// The work pauses after this many bytes. A row counts as at least [`MIN_ROW_BYTES`].
-const STEP_BYTES: usize = 64 << 10;
+/// A row counts as at least this many bytes of work.
 const MIN_ROW_BYTES: usize = 64;
-/// A pause is at least this many times as long as the work before it, up to [`MAX_EXTRA_PAUSE`]. That limits the CPU
-/// time for rows that are expensive to read.
-const PAUSE_FACTOR: u32 = 5;
-const MAX_EXTRA_PAUSE: Duration = Duration::from_millis(5);
-/// Work that counts no bytes pauses after this time.
-const STEP_TIME: Duration = Duration::from_micros(500);
-/// Limits the pause after a very large row, because the work cannot be cancelled while it pauses.
-const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) type Parts = BTreeMap<String, PartHash>;
 
@@ -68,19 +59,9 @@ pub struct Fingerprint {
     pacer: Pacer,
 }
 
-/// Slows down the work of a fingerprint, and notices that the fingerprint was cancelled.
-#[derive(Clone, Debug, Default)]
-pub struct Pacer {
-    /// The work is cancelled when the requester drops its `Arc`.
-    requester: Option<Weak<()>>,
-    bytes_per_second: Option<u64>,
-    step_bytes: usize,
-    step_began: Option<Instant>,
-}
-
 impl Fingerprint {
     /// Adds a row to the named part, such as a table. This method sometimes sleeps, so that hashing does not slow down
-    /// writes.
+    /// the cluster's clients.
     ///
     /// # Errors
     /// The comparison was cancelled. Return this error.
@@ -138,15 +119,11 @@ impl Fingerprint {
     #[doc(hidden)]
     pub fn compute(
         writer: FingerprintWriter,
-        bytes_per_second: Option<u64>,
+        pace: Option<Pace>,
         requester: Option<Weak<()>>,
     ) -> Result<Parts, StateError> {
         let mut fingerprint = Self {
-            pacer: Pacer {
-                requester,
-                bytes_per_second,
-                ..Pacer::default()
-            },
+            pacer: Pacer::new(pace, requester),
             ..Self::default()
         };
         call_catching_panic(|| stack::with_large_stack(|| writer(&mut fingerprint)))??;
@@ -156,55 +133,5 @@ impl Fingerprint {
             parts.insert(OTHER_PARTS.to_owned(), fingerprint.other_parts);
         }
         Ok(parts)
-    }
-}
-
-impl Pacer {
-    /// Does the remaining work at full speed.
-    pub fn stop_pausing(&mut self) {
-        self.bytes_per_second = None;
-    }
-
-    /// Pauses if the work since the last pause has taken long enough. Call it often.
-    ///
-    /// # Errors
-    /// The comparison was cancelled.
-    pub fn pause(&mut self) -> io::Result<()> {
-        let worked = self.step_began.get_or_insert_with(Instant::now).elapsed();
-        if worked >= STEP_TIME && self.bytes_per_second.is_some() {
-            std::thread::sleep((PAUSE_FACTOR * worked).min(MAX_EXTRA_PAUSE));
-            self.step_began = None;
-        }
-        self.check_cancelled()
-    }
-
-    /// Counts `bytes` of work, and pauses if the work is ahead of its rate.
-    #[inline]
-    fn pace(&mut self, bytes: usize) -> io::Result<()> {
-        self.check_cancelled()?;
-
-        self.step_bytes += bytes;
-        if let Some(rate) = self.bytes_per_second
-            && self.step_bytes >= STEP_BYTES
-        {
-            let due = Duration::from_secs_f64(self.step_bytes as f64 / rate as f64);
-            let worked = self.step_began.map_or(Duration::ZERO, |at| at.elapsed());
-            let min_pause = (PAUSE_FACTOR * worked).min(MAX_EXTRA_PAUSE);
-            std::thread::sleep(due.saturating_sub(worked).clamp(min_pause, MAX_PAUSE));
-
-            self.step_bytes = 0;
-            self.step_began = Some(Instant::now());
-        }
-        Ok(())
-    }
-
-    #[inline]
-    fn check_cancelled(&self) -> io::Result<()> {
-        if let Some(requester) = &self.requester
-            && requester.strong_count() == 0
-        {
-            return Err(io::Error::other("the comparison was cancelled"));
-        }
-        Ok(())
     }
 }

@@ -31,6 +31,7 @@ pub(crate) mod fingerprint;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzz;
 mod old_format;
+pub(crate) mod pace;
 pub(crate) mod query;
 mod simple;
 mod snapshot;

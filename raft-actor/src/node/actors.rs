@@ -82,10 +82,7 @@ pub(super) fn create_actors(
 
     // The frame size limit is the same on every node, regardless of its settings, because every log entry must reach
     // all members.
-    let limits = Limits {
-        snapshot_bytes_per_s: config.max_snapshot_bytes_per_second,
-        ..Limits::default()
-    };
+    let limits = Limits::default();
 
     let node_ctx = Context::<Node>::new();
     let address = node_ctx.address();
@@ -148,7 +145,8 @@ pub(super) fn create_actors(
         delivery,
         listener,
         peer_senders,
-        snapshot_sender: SnapshotSender::new(local_node.clone(), &limits),
+        snapshot_sender: SnapshotSender::new(local_node.clone(), &limits)
+            .with_rate(shared.memory.transfer_rate.clone()),
     };
     let shell = Shell {
         node: address,

@@ -140,7 +140,7 @@ impl Ports for Shell {
             Task::Fingerprint {
                 index,
                 writer,
-                bytes_per_second,
+                pace,
                 requester,
             } => {
                 let node = self.node.clone();
@@ -148,7 +148,7 @@ impl Ports for Shell {
                 actix_rt::task::spawn_blocking(move || {
                     let parts = crate::comparison::Fingerprint::compute(
                         writer,
-                        bytes_per_second,
+                        Some(pace),
                         Some(requester),
                     );
                     drop(running);

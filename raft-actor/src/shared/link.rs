@@ -7,6 +7,8 @@ pub(crate) trait Link: Clone {
     /// The address at which the peer is connected, or was dialled last. Empty before the first attempt.
     fn address(&self) -> String;
     fn stats(&self) -> PeerStats;
+    /// Measures the round trip now, instead of with the next regular ping.
+    fn ping(&self) {}
 }
 
 /// How soon a frame is sent.
@@ -36,6 +38,10 @@ impl Link for PeerSender {
 
     fn stats(&self) -> PeerStats {
         PeerSender::stats(self)
+    }
+
+    fn ping(&self) {
+        PeerSender::ping(self);
     }
 }
 

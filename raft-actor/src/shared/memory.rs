@@ -7,11 +7,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use raft_core::{Commit, Entry, LogIndex};
+use raft_net::TransferRate;
 
 use super::direct_reads::DirectReads;
 use super::history_end::HistoryEnd;
 use super::stop_failures::StopFailures;
 use super::waiting::SharedProposals;
+use crate::machine::pace::Pace;
 use crate::monitoring::HealthWarning;
 use crate::shared::log_sizes::{LogSizes, MIB};
 use crate::shared::proposal::local_outcome::Watches;
@@ -51,6 +53,11 @@ pub(crate) struct SharedMemory {
     is_outnumbered: AtomicBool,
     /// Whether the database lacks checksums, and its [conversion](crate::group::conversion) could begin.
     wants_conversion: AtomicBool,
+    pub(crate) comparison_pace: Pace,
+    /// The limit for snapshots and backups together.
+    pub(crate) transfer_rate: TransferRate,
+    /// Whether a client has asked for a read since the node last looked.
+    has_client_reads: AtomicBool,
     warning_sources: Mutex<Vec<Weak<Mutex<Vec<HealthWarning>>>>>,
 }
 
@@ -106,6 +113,18 @@ impl SharedMemory {
 
     pub(crate) fn wants_conversion(&self) -> bool {
         self.wants_conversion.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn record_client_read(&self) {
+        // Many threads read at once, and a store by each of them would pass the cache line around.
+        if !self.has_client_reads.load(Ordering::Relaxed) {
+            self.has_client_reads.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a client has asked for a read since the last call.
+    pub(crate) fn take_client_reads(&self) -> bool {
+        self.has_client_reads.swap(false, Ordering::Relaxed)
     }
 
     pub(crate) fn record_activity(&self) {

@@ -6,6 +6,7 @@ mod database;
 mod formation;
 mod minority;
 mod outnumbered;
+mod pace;
 mod reads;
 mod replay;
 mod serving;

@@ -8,6 +8,7 @@
 mod actors;
 mod adding_a_machine;
 mod async_code;
+mod background_rate;
 mod backlog;
 mod bounds;
 mod changes;

@@ -136,6 +136,10 @@ impl Link {
                     }
                     self.send_ping(write, &mut encoder).await
                 }
+                () = self.queue.ping_request.notified() => {
+                    ticks.reset_immediately();
+                    continue;
+                }
                 () = self.queue.take_frames(&mut batch) => {
                     self.write_batch(write, &mut batch, &mut buffer).await
                 }

@@ -40,6 +40,8 @@ pub(crate) struct Queue {
     responsive_timeout: Duration,
     state: Mutex<State>,
     wake_task: Notify,
+    /// Asks the connection's task for a ping before the next regular one.
+    pub(super) ping_request: Notify,
 }
 
 /// How frames can bypass the task of a connection.
@@ -102,6 +104,7 @@ impl Queue {
             responsive_timeout: limits.ping_interval * 2,
             state: Mutex::default(),
             wake_task: Notify::new(),
+            ping_request: Notify::new(),
         }
     }
 

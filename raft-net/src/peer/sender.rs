@@ -161,10 +161,20 @@ impl PeerSender {
         }
     }
 
+    /// Measures the [round trip](PeerStats::round_trip) on the urgent connection now, unless a ping is unanswered.
+    pub fn ping(&self) {
+        self.0.urgent.ping_request.notify_one();
+    }
+
     /// Returns the number of pings sent on the main or the urgent connection, whichever number is lower.
     #[cfg(test)]
     pub(crate) fn ping_count(&self) -> u64 {
         self.0.main.ping_count().min(self.0.urgent.ping_count())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn urgent_ping_count(&self) -> u64 {
+        self.0.urgent.ping_count()
     }
 
     /// Closes the connections and stops reconnecting. No event follows.

@@ -25,9 +25,9 @@
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzz;
 mod interrupted;
+mod rate;
 mod receive;
 mod send;
-mod throttle;
 pub(crate) mod wire;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -41,6 +41,7 @@ use tracing::Instrument;
 
 use crate::limits::SNAPSHOT_CHUNK_LEN_MAX;
 
+pub use rate::TransferRate;
 pub use receive::ReceptionStats;
 pub(crate) use receive::{IncomingSnapshot, IncomingTransfers};
 pub use send::{SnapshotProgress, SnapshotSender, SnapshotSent, SnapshotTransfer, TransferError};

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use actix::{Message, Recipient};
 use raft_core::NodeId;
@@ -13,9 +13,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::throttle::Throttle;
 use super::wire::SnapshotFrame;
-use super::{ChunkSource, NotTaken, SnapshotOffer, spawn_transfer};
+use super::{ChunkSource, NotTaken, SnapshotOffer, TransferRate, spawn_transfer};
 use crate::dial::{ConnectionError, connect_peer};
 use crate::handshake::read_frame;
 use crate::local::Purpose;
@@ -108,22 +107,29 @@ pub struct SnapshotProgress {
 pub struct SnapshotSender {
     local: LocalNode,
     limits: Limits,
-    throttle: Arc<Throttle>,
+    rate: TransferRate,
     stop_token: CancellationToken,
     transfers: TaskTracker,
 }
 
 impl SnapshotSender {
-    /// Creates the sender of a node.
+    /// Creates the sender of a node, without a limit for its rate.
     #[must_use]
     pub fn new(local: LocalNode, limits: &Limits) -> Self {
         Self {
             local,
             limits: limits.clone(),
-            throttle: Arc::new(Throttle::new(limits.snapshot_bytes_per_s)),
+            rate: TransferRate::default(),
             stop_token: CancellationToken::new(),
             transfers: TaskTracker::new(),
         }
+    }
+
+    /// Limits the transfers to all peers together to `rate`.
+    #[must_use]
+    pub fn with_rate(mut self, rate: TransferRate) -> Self {
+        self.rate = rate;
+        self
     }
 
     /// Starts sending a snapshot to `peer` at `address` (`host:port`), on a new thread.
@@ -164,7 +170,7 @@ impl SnapshotSender {
             address,
             local: self.local.clone(),
             limits: self.limits.clone(),
-            throttle: Arc::clone(&self.throttle),
+            rate: self.rate.clone(),
             offer,
             closer: CloseHandle::child_of(&stop),
             progress,
@@ -266,7 +272,7 @@ struct OutgoingSnapshot {
     address: String,
     local: LocalNode,
     limits: Limits,
-    throttle: Arc<Throttle>,
+    rate: TransferRate,
     offer: SnapshotOffer,
     closer: CloseHandle,
     progress: Arc<Progress>,
@@ -394,11 +400,15 @@ impl OutgoingSnapshot {
     ) -> Result<(), DisconnectReason> {
         let stall = self.limits.stall_timeout;
         let mut left: Duration = self.limits.snapshot_chunk_timeout;
-        for piece in frame.as_bytes().chunks(self.throttle.max_write_len()) {
-            self.throttle.wait_for_capacity(piece.len()).await;
+        for piece in frame.as_bytes().chunks(self.rate.max_write_len()) {
+            let wait = self.rate.reserve(piece.len(), Instant::now());
+            // Even a timer that has already expired would take a millisecond.
+            if !wait.is_zero() {
+                tokio::time::sleep(wait).await;
+            }
 
-            // Time spent waiting for the throttle does not count toward the timeout.
-            let began = std::time::Instant::now();
+            // Time spent waiting for the rate does not count toward the timeout.
+            let began = Instant::now();
             timeout(left, write_two_buffers(write, piece, &[], stall))
                 .await
                 .map_err(|_| DisconnectReason::Stalled(self.limits.snapshot_chunk_timeout))??;

@@ -458,3 +458,21 @@ async fn frames_are_delivered_even_if_the_pong_cannot_be_sent() {
     reset_after(stream, &bytes).await;
     assert_eq!(two.frames_until_closed().await, frames);
 }
+
+#[actix_rt::test]
+async fn a_ping_on_request_does_not_wait_for_the_interval() {
+    let rare_pings = Limits {
+        ping_interval: TEST_TIMEOUT * 10,
+        ..test_limits()
+    };
+    let one = Node::with_limits(local_node(NODE_1), rare_pings);
+    let two = Node::new(local_node(NODE_2));
+    let to_two = one.dial(NODE_2, two.address);
+    wait_for_both_connections(&to_two).await;
+
+    test_support::asynchronous::wait_until("three pings", async || {
+        to_two.ping();
+        to_two.urgent_ping_count() >= 3
+    })
+    .await;
+}

@@ -43,6 +43,8 @@ pub(super) const START_LEN: usize = 17;
 const CHECKSUM_LEN: u64 = 4;
 /// A node fails if it cannot open a file, so a backup in its process takes only this fraction of the limit.
 const OPEN_FILES_FACTOR: u64 = 8;
+/// With short writes, a backup can keep to a low rate without long pauses.
+const MAX_WRITE_BYTES: usize = 64 << 10;
 const OUTPUT: &str = "the backup";
 
 /// The summary of a backup, and the content of its mark file.
@@ -76,7 +78,11 @@ fields!(Header {
 pub struct BackupStream {
     source: FolderWithSnapshot,
     size_bytes: u64,
+    after_write: AfterWrite,
 }
+
+/// Receives the number of bytes of each write.
+type AfterWrite = Box<dyn FnMut(usize) + Send + Sync>;
 
 impl BackupStream {
     /// Reads and checks the whole log in `dir`.
@@ -97,7 +103,19 @@ impl BackupStream {
 
         let content_bytes = counter.bytes + snapshot_bytes.unwrap_or(0);
         let size_bytes = START_LEN as u64 + content_bytes + CHECKSUM_LEN;
-        Ok(Self { source, size_bytes })
+        Ok(Self {
+            source,
+            size_bytes,
+            after_write: Box::new(|_| ()),
+        })
+    }
+
+    /// Makes [`write_to`](Self::write_to) report the size of each write to `call`, which can sleep to slow it down.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn after_each_write(mut self, call: impl FnMut(usize) + Send + Sync + 'static) -> Self {
+        self.after_write = Box::new(call);
+        self
     }
 
     /// Returns the exact number of bytes that [`write_to`](Self::write_to) writes.
@@ -112,7 +130,8 @@ impl BackupStream {
     /// The folder is damaged, or `out` has failed. The output then lacks its checksum, and cannot be unpacked.
     pub fn write_to(self, out: impl Write) -> Result<(), OfflineError> {
         let failed = || StorageError::io("write", OUTPUT);
-        let mut out = Checksummed::new(out);
+        let after_write = self.after_write;
+        let mut out = Checksummed::new(Reporting { out, after_write });
 
         let start = [&MAGIC[..], &[VERSION_1], &self.size_bytes.to_be_bytes()];
         out.write_all(&start.concat()).map_err(failed())?;
@@ -160,6 +179,24 @@ fn write_blocks(source: &FolderWithSnapshot, out: &mut dyn Write) -> Result<(), 
 
     copy_database(database, 0, |change| put(change.encoded_items()))?;
     Ok(put(&[])?)
+}
+
+/// A writer that reports each write.
+struct Reporting<W> {
+    out: W,
+    after_write: AfterWrite,
+}
+
+impl<W: Write> Write for Reporting<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let len = self.out.write(&bytes[..bytes.len().min(MAX_WRITE_BYTES)])?;
+        (self.after_write)(len);
+        Ok(len)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
 }
 
 /// A writer that counts its bytes, and computes their checksum.

@@ -103,7 +103,10 @@ fn all_settings_can_come_from_a_file_named_by_a_variable() {
     assert_eq!(config.peers.len(), 2);
     assert_eq!(config.peers[1], (NodeId(2), "[::1]:2".to_owned()));
     assert_eq!(config.snapshots.every_bytes, 1 << 20);
-    assert_eq!(config.max_snapshot_bytes_per_second, Some(65_536));
+    assert_eq!(
+        config.max_snapshot_bytes_per_second,
+        crate::config::BackgroundRate::Limited(65_536)
+    );
     assert_eq!(config.lease_reads, Some(Duration::from_millis(30)));
     assert!(matches!(&config.store, Store::Folder(dir) if dir == Path::new("dir")));
 }

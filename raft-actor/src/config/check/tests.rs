@@ -43,7 +43,7 @@ fn the_defaults_are_safe_for_production() {
             config.lease_reads,
             config.max_snapshot_bytes_per_second
         ),
-        (None, None, Some(32 << 20))
+        (None, None, BackgroundRate::Auto)
     );
     assert_eq!(config.max_unapplied_bytes, 64 << 20);
     assert_eq!(

@@ -5,7 +5,7 @@ use std::time::Duration;
 use actix::ArbiterHandle;
 use raft_storage::StoreKind;
 
-use crate::config::{Config, SnapshotPolicy};
+use crate::config::{BackgroundRate, Config, SnapshotPolicy};
 
 /// # Log and snapshots
 ///
@@ -78,16 +78,23 @@ impl Config {
         self
     }
 
-    /// Limits the total rate at which this node sends snapshots to other nodes, in bytes per second. The default is
-    /// 32 MiB, the range 64 KiB to 1 TiB; a value below 128 KiB is treated as 128 KiB. `None` removes the limit,
-    /// but then a transfer can slow down commits, which need the same disks and processors.
+    /// Limits this node's background work, in bytes per second: the snapshots and backups that it sends, taken together,
+    /// and a comparison. The range is 64 KiB to 1 TiB; for transfers, a value below 128 KiB is treated as
+    /// 128 KiB. `None` removes the limit, but then this work can slow down commits, which need the same disks and
+    /// processors.
+    ///
+    /// By default, the limit is 32 MiB while any node has clients, and there is no limit otherwise. With any setting, a
+    /// transfer slows down if it delays heartbeats.
     ///
     /// During a transfer, the log keeps the entries that the receiver needs afterwards, up to a
     /// [limit](crate::SnapshotPolicy::margin_entries). If the receiver needs more, it has to receive another
     /// snapshot. Raise the rate in this case.
     #[must_use]
     pub fn max_snapshot_bytes_per_second(mut self, bytes: impl Into<Option<u64>>) -> Self {
-        self.max_snapshot_bytes_per_second = bytes.into();
+        self.max_snapshot_bytes_per_second = match bytes.into() {
+            Some(rate) => BackgroundRate::Limited(rate),
+            None => BackgroundRate::Unlimited,
+        };
         self
     }
 

@@ -158,7 +158,7 @@ impl<P: Ports> Group<P> {
             Ok(Some(writer)) => self.ports.start(Task::Fingerprint {
                 index,
                 writer,
-                bytes_per_second: self.view.config.max_snapshot_bytes_per_second,
+                pace: self.memory.comparison_pace.clone(),
                 requester,
             }),
             Ok(None) => self.on_fingerprint(index, Ok(Parts::new())),

@@ -135,6 +135,7 @@ impl<P: Ports> Group<P> {
         self.clear_failed_batch();
         self.compare_replicas();
         self.convert_in_turn();
+        self.update_pace();
         self.invitations.answer_finished(&self.view);
         self.finish_reports();
     }

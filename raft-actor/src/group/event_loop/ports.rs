@@ -122,7 +122,7 @@ pub(crate) enum Task {
     Fingerprint {
         index: raft_core::LogIndex,
         writer: crate::FingerprintWriter,
-        bytes_per_second: Option<u64>,
+        pace: crate::Pace,
         requester: std::sync::Weak<()>,
     },
     /// Runs one step of the background check for damage.

@@ -27,6 +27,7 @@ use crate::group::membership::requests::PendingRequests;
 use crate::group::notes::StoredNotes;
 use crate::group::observer::{PublishedState, StatusPublisher};
 use crate::group::only_voter::describe_only_member;
+use crate::group::pace::PaceControl;
 use crate::group::proposals::queue::ProposalQueue;
 use crate::group::proposals::router::ProposalRouter;
 use crate::group::reads::PendingReads;
@@ -297,6 +298,7 @@ impl<L: Link> RecoveredGroup<L> {
             notes: StoredNotes(self.notes),
             comparer: Comparer::new(&view, self.has_fingerprints, &shared.metrics),
             conversion: Conversion::default(),
+            pace: PaceControl::default(),
             invitations: Invitations::default(),
             search: MemberSearch::new(config),
             snapshots: SnapshotSchedule::new(

@@ -164,6 +164,7 @@ impl<P: Ports> Group<P> {
             has_wrong_clock: view.has_wrong_clock(view.id),
             holds_switch: !self.version_upgrade.is_automatic,
             snapshot_bytes: self.reporter.received_snapshot_bytes(),
+            is_idle: !self.has_clients(),
         }
     }
 

@@ -90,9 +90,12 @@ pub(crate) struct StatusReport {
     /// Whether the sender has automatic upgrades off, and no operator has allowed the switch. Older releases do not send this.
     #[serde(skip)]
     pub(crate) holds_switch: bool,
-    /// How much of a snapshot the sender has received during a transfer. It is sent only if it is not 0.
+    /// How much of a snapshot the sender has received during a transfer.
     #[serde(skip)]
     pub(crate) snapshot_bytes: u64,
+    /// Whether the sender has had no [clients](crate::group::pace) recently. Older releases do not send this.
+    #[serde(skip)]
+    pub(crate) is_idle: bool,
 }
 
 impl StatusReport {
@@ -111,11 +114,9 @@ impl StatusReport {
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.unix_time_ms))
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.has_wrong_clock))
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.holds_switch))
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.snapshot_bytes))
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.is_idle))
             .map_err(|error| crate::errors::CodecError::Encode(error.to_string()))?;
-
-        if self.snapshot_bytes > 0 {
-            bytes.extend(crate::errors::CodecError::encode(&self.snapshot_bytes)?);
-        }
         Ok(bytes.into())
     }
 
@@ -134,6 +135,7 @@ impl StatusReport {
         report.has_wrong_clock = rmp_serde::from_read(&mut rest).ok()?;
         report.holds_switch = rmp_serde::from_read(&mut rest).unwrap_or(false);
         report.snapshot_bytes = rmp_serde::from_read(&mut rest).unwrap_or(0);
+        report.is_idle = rmp_serde::from_read(&mut rest).unwrap_or(false);
         Some((report, labels.unwrap_or_default()))
     }
 }

@@ -54,21 +54,25 @@ fn the_report_encoding_is_stable_and_allows_appended_bytes() {
         1, 6, 0x96, 0xc3, 0xc2, 10, 8, 0x92, 3, 4, 2, 0x92, 3, 11, 7, 0xc2, 0xc0, 0xc3, 0xc2, 0,
         0xc2,
     ];
-    assert_eq!(report.encode(None).unwrap(), [&bytes[..], b"\xc2"].concat());
+    assert_eq!(
+        report.encode(None).unwrap(),
+        [&bytes[..], b"\xc2\x00\xc2"].concat()
+    );
 
     let receiving = StatusReport {
         snapshot_bytes: 5,
+        is_idle: true,
         ..report
     };
     let encoded = receiving.encode(None).unwrap();
-    assert_eq!(encoded, [&bytes[..], b"\xc2\x05"].concat());
+    assert_eq!(encoded, [&bytes[..], b"\xc2\x05\xc3"].concat());
     assert_eq!(
         StatusReport::decode(&encoded),
         Some((receiving, Labels::new()))
     );
 
     // Older releases end the report before the hold.
-    for received in [&bytes[..], &[&bytes[..], b"\xc2\x00more"].concat()] {
+    for received in [&bytes[..], &[&bytes[..], b"\xc2\x00\xc2more"].concat()] {
         assert_eq!(
             StatusReport::decode(received),
             Some((report, Labels::new()))
@@ -84,7 +88,10 @@ fn the_report_encoding_is_stable_and_allows_appended_bytes() {
     report.has_wrong_clock = true;
     report.holds_switch = true;
     let labelled = report.encode(Some(&labels)).unwrap();
-    assert_eq!(labelled[16..], *b"\x81\xa1a\xa1b\xc3\xc3\x09\xc3\xc3");
+    assert_eq!(
+        labelled[16..],
+        *b"\x81\xa1a\xa1b\xc3\xc3\x09\xc3\xc3\x00\xc2"
+    );
     assert_eq!(StatusReport::decode(&labelled), Some((report, labels)));
 }
 

@@ -2,8 +2,10 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use super::*;
+use crate::machine::pace::Speed;
 
 fn of(state: impl Serialize + Send + 'static) -> Parts {
     let at_once = Fingerprint::compute(fingerprint_of(&state), None, None).unwrap();
@@ -120,8 +122,13 @@ fn one_large_row_is_paced_and_can_be_cancelled() {
             a: vec![vec!["x".repeat(1024); 256]],
         })
     };
+    let pace = Pace::default();
+    pace.set(Speed {
+        bytes_per_second: Some(1 << 20),
+        yields_processor: false,
+    });
     let began = Instant::now();
-    Fingerprint::compute(writer(), Some(1 << 20), None).unwrap();
+    Fingerprint::compute(writer(), Some(pace), None).unwrap();
     assert!(began.elapsed() >= Duration::from_millis(180));
     let dropped = Arc::downgrade(&Arc::new(()));
     let cancelled = Fingerprint::compute(writer(), None, Some(dropped));

@@ -335,14 +335,12 @@ async fn a_slow_disk_delays_the_sender_and_memory_stays_bounded() {
 
 #[actix_rt::test]
 async fn all_transfers_share_the_limited_rate() {
-    let slow = Limits {
-        snapshot_bytes_per_s: Some(2 << 20),
-        ..test_limits()
-    };
-    let mut one = Node::with_limits(local_node(NODE_1), slow);
+    let mut one = Node::new(local_node(NODE_1));
     let two = Node::new(local_node(NODE_2));
     let three = Node::new(local_node(NODE_3));
-    let sender = one.snapshot_sender();
+    let rate = crate::TransferRate::default();
+    let sender = one.snapshot_sender().with_rate(rate.clone());
+    rate.set_limit(Some(2 << 20));
     let start = Instant::now();
     one.offer_snapshot(&sender, NODE_2, two.address, 1 << 20);
     one.offer_snapshot(&sender, NODE_3, three.address, 1 << 20);
@@ -350,6 +348,7 @@ async fn all_transfers_share_the_limited_rate() {
     one.next_transfer_result().await.unwrap();
     let took = start.elapsed();
     assert!(took > Duration::from_millis(950), "{took:?}");
+    assert_eq!(rate.take_reserved_bytes() >> 20, 2);
 }
 
 #[actix_rt::test]

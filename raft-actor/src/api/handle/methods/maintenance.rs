@@ -57,7 +57,7 @@ impl Raft {
     /// Compares the [fingerprints](crate::StateMachine::fingerprint) of all replicas at one log entry. The cluster also
     /// does this [once a day](crate::Config::compare_every), and after a node has received a snapshot.
     ///
-    /// Each node reads its whole state at the [rate of snapshots](crate::Config::max_snapshot_bytes_per_second), and
+    /// Each node reads its whole state, [more slowly](crate::Config::max_snapshot_bytes_per_second) while there are clients, and
     /// this call waits for that. Commands continue meanwhile. A difference causes a
     /// [warning](crate::monitoring::HealthWarning::ReplicasDiffer), and changes no state. A node in the minority stops
     /// serving.

@@ -94,6 +94,7 @@ impl<P: Ports> Group<P> {
             let commands = encode_proposals(proposals.iter_mut(), [self.log_time_ms(); 2]);
             self.append_requests(commands)
         };
+        self.record_client_commands();
 
         match proposed {
             Some(Proposed::Appended {
