@@ -196,7 +196,7 @@ lint: rocksdb lint-scripts ## check format, clippy, the scripts, API documentati
 
 # Checks the shell scripts, the JavaScript with the types in its JSDoc comments, and the Python client with its tests.
 TSC = tests/dashboard/node_modules/.bin/tsc --allowJs --checkJs --strict --noEmit --target es2023
-PYTHON_FILES = examples/raft_client.py $(wildcard tests/harness/src/http/python_*.py)
+PYTHON_FILES = examples/raft_client.py $(wildcard tests/harness/src/http/python_*.py) bench/load/src/jobs/python_jobs.py
 RUFF_FLAGS = --no-cache --line-length 120 --target-version py39
 .PHONY: lint-scripts
 lint-scripts:
@@ -223,11 +223,17 @@ doc: rocksdb ## build the API documentation
 		$(LIBRARIES) --package raft-actor-http --package raft-actor-sqlite
 
 # ONLY=small,slow selects the groups whose names contain these words. An unknown word lists all groups.
+# The group `jobs` times maintenance, with the examples and raftctl.
+COMMA := ,
+ONLY_WORDS = $(subst $(COMMA), ,$(ONLY))
+RUNS_JOBS = $(if $(ONLY),$(filter jobs,$(ONLY_WORDS)),yes)
+RUNS_MATRIX = $(if $(ONLY),$(filter-out jobs,$(ONLY_WORDS)),yes)
 .PHONY: bench
-bench: setup ## measure throughput, latency and CPU time of clusters
+bench: setup ## measure throughput, latency and CPU time of clusters, and the time of maintenance
 	@mkdir -p $(FIGURES_DIR)
-	@$(STATIC_ROCKSDB) cargo build $(LOCKED) --profile $(PROFILE) --package bench --bins
-	$(PROGRAMS)/bench matrix $(STORE_FLAG) $(if $(QUICK),--quick) $(if $(ONLY),--only "$(ONLY)")
+	@$(STATIC_ROCKSDB) cargo build $(LOCKED) --profile $(PROFILE) --package bench $(if $(RUNS_JOBS),$(PRODUCTS)) --bins
+	$(if $(RUNS_MATRIX),$(PROGRAMS)/bench matrix $(STORE_FLAG) $(if $(QUICK),--quick) $(if $(ONLY),--only "$(ONLY)"))
+	$(if $(RUNS_JOBS),$(PROGRAMS)/bench jobs $(if $(QUICK),--quick))
 
 # PWD is the folder from which make was called, not the one given with -C.
 .PHONY: archive-toml

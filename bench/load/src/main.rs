@@ -4,6 +4,7 @@
 //!
 //! - [`run`] the parent: starts a cluster, requests each measurement, prints the table, JSON and metrics
 //! - [`matrix`] all benchmarks, in several rounds (`bench matrix`)
+//! - [`jobs`] maintenance, and the other work beside writes and reads (`bench jobs`)
 //! - [`cluster`] starts the processes of a cluster and measures one workload
 //! - [`clusters`] reuses a cluster for consecutive workloads
 //! - [`node`] a child: runs a node, and clients on request
@@ -30,6 +31,7 @@ mod commands;
 mod console;
 mod delay;
 mod delivery;
+mod jobs;
 mod key_value;
 mod matrix;
 mod node;
@@ -67,6 +69,8 @@ enum Command {
     Run(run::Options),
     /// Runs all benchmarks in several rounds, and prints the medians and their ratios.
     Matrix(matrix::Options),
+    /// Times maintenance and other jobs, each beside a plain tool.
+    Jobs(jobs::Options),
     /// Runs one node of a cluster.
     #[command(hide = true)]
     Node(node::NodeOptions),
@@ -89,6 +93,7 @@ fn run_command(arguments: Arguments) -> anyhow::Result<bool> {
         None => run::run_workloads(&arguments.run),
         Some(Command::Run(options)) => run::run_workloads(&options),
         Some(Command::Matrix(options)) => matrix::run_matrix(&options),
+        Some(Command::Jobs(options)) => jobs::run(&options).map(|()| true),
         Some(Command::Restart) => restart::run(),
         Some(Command::Console) => console::run().map(|()| true),
         Some(Command::Delivery) => delivery::run().map(|()| true),
