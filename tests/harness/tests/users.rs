@@ -78,9 +78,11 @@ mod needs_setuid {
                 .connect(&SocketAddr::from((Ipv4Addr::LOCALHOST, self.http_port)).into())
                 .unwrap();
 
-            send_on(socket.into(), "GET /v1/node/backup", &[], "")
-                .unwrap()
-                .status
+            let response = send_on(socket.into(), "GET /v1/node/backup", &[], "").unwrap();
+            let status = response.status;
+            // The node refuses the next backup while this download is unfinished.
+            response.text().unwrap();
+            status
         }
     }
 
