@@ -18,7 +18,8 @@ use crate::pool::Pool;
 use crate::stack::OwnedConnection;
 use crate::{checksum, copy, damage, ffi, fingerprint, schema};
 
-const STEPS_PER_CANCELLATION_CHECK: i32 = 10_000;
+/// A step can read a page from the disk, or call a function of the application, and a shutdown waits for the next check.
+const STEPS_PER_CANCELLATION_CHECK: i32 = 100;
 
 /// The rowid, the type, the name and the SQL of each row of `sqlite_schema`.
 type SchemaRows = Vec<(i64, String, String, Option<String>)>;

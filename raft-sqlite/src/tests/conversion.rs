@@ -202,12 +202,7 @@ impl Application for Slow {
 }
 
 async fn start_slow(config: Config) -> Db<Slow> {
-    // SQLite looks for a cancellation after a number of steps, which the cases reach within a few rows. A nested
-    // expression of that length would take long to compile, and compiling cannot be cancelled.
-    let schema = format!(
-        "CREATE TABLE large (i, bytes); CREATE INDEX i ON large (i) WHERE slow(CASE i{} END)",
-        " WHEN 0 THEN 0".repeat(900)
-    );
+    let schema = "CREATE TABLE large (i, bytes); CREATE INDEX i ON large (i) WHERE slow(i)";
     let options = Options::new().initial_schema(schema);
     Db::<Slow>::start_with(config, options).await.unwrap()
 }
