@@ -13,7 +13,8 @@ use std::thread::{self, JoinHandle};
 
 const PART_BYTES: u64 = 4 << 20;
 
-/// See the [module](self). Call [`finish`](Self::finish) before the sync that makes the file durable.
+/// Syncs the written parts of a file on another thread. Call [`finish`](Self::finish) before the sync that makes the file
+/// durable.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct BackgroundSync {
