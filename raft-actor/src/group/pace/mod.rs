@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use raft_core::LogIndex;
 
-use self::congestion::Congestion;
+use self::congestion::{Congestion, Route};
 use crate::config::BackgroundRate;
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
@@ -102,15 +102,21 @@ impl<P: Ports> Group<P> {
     fn watch_links(&mut self) {
         // A paused process answers no pings, whatever the link does.
         let peers = self.view.peers.iter();
-        let round_trips: Vec<_> = peers
+        let routes: Vec<_> = peers
             .filter(|(id, _)| self.view.has_reported(**id))
-            .filter_map(|(id, peer)| Some((*id, peer.link.stats().round_trip?)))
+            .filter_map(|(id, peer)| {
+                Some(Route {
+                    to: *id,
+                    round_trip: peer.link.stats().round_trip?,
+                    carries_snapshot: self.snapshots.is_sending_to(*id),
+                })
+            })
             .collect();
 
         let congestion = &mut self.pace.congestion;
         let had_limit = congestion.limit().is_some();
         let sent_bytes = self.memory.transfer_rate.take_reserved_bytes();
-        congestion.update(sent_bytes, &round_trips);
+        congestion.update(sent_bytes, &routes);
         if let Some(limit) = congestion.limit()
             && !had_limit
         {

@@ -41,6 +41,17 @@ fn read(node: &mut Node, read: ReadIndex) {
     node.group().queue_read(job.unwrap());
 }
 
+/// Returns a route without a snapshot, on which the last round trip has taken longer by `delay`.
+fn route(to: u64, delay: Duration) -> Route {
+    let mut round_trip = RoundTrip::default();
+    round_trip.last = delay;
+    Route {
+        to: NodeId(to),
+        round_trip,
+        carries_snapshot: false,
+    }
+}
+
 fn receive_report(node: &mut Node, is_idle: bool) {
     let id = *node.group().view.peers.keys().next().unwrap();
     node.connect_peer(id);
@@ -110,11 +121,9 @@ async fn a_configured_rate_holds_with_and_without_clients() {
 async fn a_narrow_link_limits_the_transfers_but_no_comparison() {
     let mut node = leader();
     let group = node.group();
-    let mut trip = RoundTrip::default();
-    trip.last = Duration::from_secs(1);
     for _ in 0..10 {
         let congestion = &mut group.pace.congestion;
-        congestion.update(MIB, &[(NodeId(2), trip)]);
+        congestion.update(MIB, &[route(2, Duration::from_secs(1))]);
     }
 
     group.update_pace();

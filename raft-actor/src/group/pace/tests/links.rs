@@ -24,9 +24,8 @@ fn transfer(congestion: &mut Congestion, link_rate: f64, own_delay: OwnDelay) ->
     let interval = UPDATE_INTERVAL.as_secs_f64();
     let capacity = link_rate * interval;
 
-    let mut trip = RoundTrip::default();
-    trip.smoothed = Duration::from_millis(own_delay(0));
-    trip.last = trip.smoothed;
+    let mut route = route(2, Duration::from_millis(own_delay(0)));
+    route.round_trip.smoothed = route.round_trip.last;
 
     let mut queued = 0.0;
     let mut total = 0.0;
@@ -35,11 +34,11 @@ fn transfer(congestion: &mut Congestion, link_rate: f64, own_delay: OwnDelay) ->
         let limit = congestion.limit().map_or(f64::MAX, |limit| limit as f64);
         let sent = (limit * interval).min(BUFFER_BYTES - queued + capacity);
         queued = (queued + sent - capacity).max(0.0);
-        congestion.update(sent as u64, &[(NodeId(2), trip)]);
+        congestion.update(sent as u64, &[route]);
 
         // The next update sees this ping.
         let queue = Duration::from_secs_f64(queued / link_rate);
-        trip.last = Duration::from_millis(own_delay(update)) + queue;
+        route.round_trip.last = Duration::from_millis(own_delay(update)) + queue;
         if update >= FIRST_UPDATES {
             total += sent;
             longest_queue = longest_queue.max(queue);
@@ -100,5 +99,35 @@ fn delays_with_another_cause_do_not_starve_a_transfer() {
     ] {
         let outcome = transfer(&mut Congestion::default(), LINK_RATE, own_delay);
         assert!(outcome.bytes_per_second >= min_rate, "{outcome:?}");
+    }
+}
+
+#[test]
+fn a_delay_counts_only_if_it_affects_all_peers_or_the_receiver_of_a_snapshot() {
+    let near = route(2, Duration::ZERO);
+    let delayed = |id| route(id, Duration::from_millis(300));
+    let receiving = |route| Route {
+        carries_snapshot: true,
+        ..route
+    };
+
+    for (case, routes, limit) in [
+        ("all", [delayed(2), delayed(3)], Some(60 * MIB)),
+        (
+            "the receiver",
+            [near, receiving(delayed(3))],
+            Some(60 * MIB),
+        ),
+        ("a peer during a backup", [near, delayed(3)], None),
+        ("not the receiver", [receiving(near), delayed(3)], None),
+    ] {
+        let mut congestion = Congestion::default();
+        for _ in 0..10 {
+            congestion.update(10 * MIB, &[]);
+        }
+        for _ in 0..10 {
+            congestion.update(10 * MIB, &routes);
+        }
+        assert_eq!(congestion.limit(), limit, "{case}");
     }
 }
