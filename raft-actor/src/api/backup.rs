@@ -3,7 +3,7 @@
 //! Invariant: a separate thread reads the data folder, as another process would. The node's actors take no part in that.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use actix::{AsyncContext as _, Handler, Message, ResponseFuture};
 use raft_storage::offline::{BackupStream, OfflineError};
@@ -120,7 +120,7 @@ impl Handler<OpenBackup> for RaftActor {
                 .map_err(|_| ReadError::Busy)?;
 
             let opened = opened.await.map_err(|_| ReadError::NodeEnded)?;
-            let keep_to_rate = move |bytes| std::thread::sleep(rate.reserve(bytes, Instant::now()));
+            let keep_to_rate = move |bytes| rate.wait_for(bytes);
             let opened = opened.map(|backup| backup.after_each_write(keep_to_rate));
             opened.map_err(|error| match (error, prepared) {
                 (OfflineError::Checkpoint { .. }, Ok(Err(error @ SnapshotError::Write(_)))) => {

@@ -44,9 +44,18 @@ impl TransferRate {
         lock(&self.0).bytes_per_s = bytes_per_second.map(|rate| rate.max(MIN_BYTES_PER_S));
     }
 
+    /// Blocks until the limit allows `bytes`. They take turns with the other transfers in equal pieces, so that a snapshot
+    /// keeps the share that its receiver's timeout requires.
+    pub fn wait_for(&self, mut bytes: usize) {
+        while bytes > 0 {
+            let piece = bytes.min(self.max_write_len());
+            std::thread::sleep(self.reserve(piece, Instant::now()));
+            bytes -= piece;
+        }
+    }
+
     /// Reserves a time slot for `bytes`, and returns how long the transfer must wait before it sends them.
-    #[must_use]
-    pub fn reserve(&self, bytes: usize, now: Instant) -> Duration {
+    pub(super) fn reserve(&self, bytes: usize, now: Instant) -> Duration {
         let mut state = lock(&self.0);
         state.reserved_bytes += bytes as u64;
         let Some(rate) = state.bytes_per_s else {
@@ -93,6 +102,27 @@ mod tests {
             }
         }
         rate.take_reserved_bytes()
+    }
+
+    #[test]
+    fn a_long_write_holds_up_another_transfer_for_at_most_two_pieces() {
+        let rate = TransferRate::default();
+        rate.set_limit(Some(MIN_BYTES_PER_S));
+        let two_pieces = Duration::from_millis(250);
+
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| rate.wait_for(4 * THROTTLED_WRITE_LEN));
+            let mut is_finished = false;
+            while !is_finished {
+                std::thread::sleep(Duration::from_millis(10));
+                is_finished = writer.is_finished();
+
+                let now = Instant::now();
+                let send_at = now + rate.reserve(0, now);
+                assert!(send_at <= Instant::now() + two_pieces);
+            }
+        });
+        assert_eq!(rate.take_reserved_bytes(), 4 * THROTTLED_WRITE_LEN as u64);
     }
 
     #[test]
