@@ -133,7 +133,9 @@ impl ChunkWriter {
 
         Handle::current()
             .block_on(self.chunks.send_timeout(chunk, STALL_TIMEOUT))
-            .map_err(|_| io::Error::other("the client has left or stopped reading"))
+            .map_err(|_| {
+                io::Error::other("the connection is closed, or the client has stopped reading")
+            })
     }
 }
 

@@ -15,6 +15,9 @@ const PART_BYTES: u64 = 4 << 20;
 
 /// Syncs the written parts of a file on another thread. Call [`finish`](Self::finish) before the sync that makes the file
 /// durable.
+///
+/// It closes duplicates of the descriptor, which releases this process's POSIX locks. So do not use it for a database that
+/// other processes open.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct BackgroundSync {
