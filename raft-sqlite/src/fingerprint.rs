@@ -36,7 +36,7 @@ const PAUSES_PER_WAL_CHECK: u32 = 64;
 const MAX_COLUMNS: usize = 2000;
 
 /// Pins the current state with connections of its own, so that the pool's reads do not wait for the scan. The returned
-/// function first checks the database, because a damaged database must not have a fingerprint.
+/// function also checks the database, because a damaged database must not have a fingerprint.
 pub(crate) fn pin(pool: Arc<Pool>) -> Result<FingerprintWriter, Fatal> {
     let open = || copy::open_pinned(&pool.file).map_err(damage::of_own_statement);
     let for_check = open()?;
@@ -50,11 +50,12 @@ pub(crate) fn pin(pool: Arc<Pool>) -> Result<FingerprintWriter, Fatal> {
     };
 
     Ok(Box::new(move |to| {
-        let result = check(for_check, &wal, to.pacer()).and_then(|()| {
-            (wal.pool.setup)(&db)?;
-            stack::run(|| Scan::new(&db, to, Some(&wal)).add_database())
-        });
+        // The check reads a table backwards, which defeats read-ahead. So the scan runs first, and fills the page cache.
+        let scanned = scan(&db, &wal, to);
         drop(db);
+
+        // Damage can make the scan fail in any way, so the check's finding takes precedence.
+        let result = check(for_check, &wal, to.pacer()).and(scanned);
         drop(pin);
         result.map_err(|error| io::Error::other(damage::classify(error)))
     }))
@@ -65,6 +66,11 @@ pub(crate) fn of(db: &Connection) -> Result<Fingerprint, Fatal> {
     let mut fingerprint = Fingerprint::default();
     stack::run(|| Scan::new(db, &mut fingerprint, None).add_database())?;
     Ok(fingerprint)
+}
+
+fn scan(db: &Connection, wal: &WalLimit, to: &mut Fingerprint) -> Result<(), Fatal> {
+    (wal.pool.setup)(db)?;
+    stack::run(|| Scan::new(db, to, Some(wal)).add_database())
 }
 
 /// Checks the database for damage, with the same pauses and limits as the scan.
