@@ -94,7 +94,8 @@ pub(super) fn measure(run: &mut Run, example: Example, rows: u64, adds_load: boo
     let mut clusters = Clusters::start(run, example, rows, None)?;
     let input = format!("{}, {rows} rows", example.state());
 
-    for _ in 0..run.rounds {
+    for round in 0..run.rounds {
+        clusters.is_baseline_first = round % 2 == 1;
         for job in Job::IN_BACKGROUND.into_iter().chain(Job::OTHERS) {
             if job != Job::Csv || example == Example::Orders {
                 clusters.run_round(run, job, &input, |nodes| time_job(nodes, job, false))?;
@@ -124,7 +125,8 @@ pub(super) fn measure_narrow_uplinks(run: &mut Run, rows: u64) -> Result<()> {
     }
     let mut clusters = Clusters::start(run, Example::Orders, rows, Some(&hosts))?;
 
-    for _ in 0..run.rounds {
+    for round in 0..run.rounds {
+        clusters.is_baseline_first = round % 2 == 1;
         for megabits in [100, 1000] {
             for (job, has_load) in [
                 (Job::NewDisk, false),
@@ -203,6 +205,8 @@ fn clean_up(nodes: &Nodes, job: Job) -> Result<()> {
 struct Clusters {
     ours: Nodes,
     baseline: Option<Nodes>,
+    /// The order alternates, because a job can gain from the memory that the one before it has freed.
+    is_baseline_first: bool,
     /// The state as a plain file.
     state: PathBuf,
 }
@@ -231,6 +235,7 @@ impl Clusters {
         Ok(Self {
             ours,
             baseline: run.baseline.as_deref().map(start).transpose()?,
+            is_baseline_first: false,
             state,
         })
     }
@@ -243,10 +248,19 @@ impl Clusters {
         time: impl Fn(&mut Nodes) -> Result<Timing>,
     ) -> Result<()> {
         let plain_tool = job.plain_tool(self.ours.example);
+        let plain_seconds = plain_tool.time(&self.state)?;
+
+        let mut time_baseline = || self.baseline.as_mut().map(&time).transpose();
+        let (ours, baseline) = if self.is_baseline_first {
+            let baseline = time_baseline()?;
+            (time(&mut self.ours)?, baseline)
+        } else {
+            (time(&mut self.ours)?, time_baseline()?)
+        };
         let round = Round {
-            plain_seconds: plain_tool.time(&self.state)?,
-            ours: time(&mut self.ours)?,
-            baseline: self.baseline.as_mut().map(time).transpose()?,
+            ours,
+            plain_seconds,
+            baseline,
         };
 
         let name = format!("{input}: {}", job.name());
