@@ -46,7 +46,7 @@ enum Part {
     History,
     /// Commands from the Python client.
     Python,
-    /// Transfers over an uplink of 100 Mbit/s and 1 Gbit/s. This needs root.
+    /// Transfers over an uplink of 100 Mbit/s and 1 Gbit/s. This needs root, iproute2 and nftables.
     Uplink,
 }
 
