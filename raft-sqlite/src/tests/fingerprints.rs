@@ -107,6 +107,23 @@ fn a_cancelled_check_reports_no_damage() {
 }
 
 #[test]
+fn a_failed_scan_does_not_hide_damage() {
+    let (replica, tool) = filled();
+    let damage_after = |sql| {
+        tool.execute_batch(sql).unwrap();
+        let writer = replica.machine.fingerprint().unwrap().unwrap();
+        Fingerprint::compute(writer, None, None).unwrap_err().damage
+    };
+
+    let unreadable_table = "DROP TABLE r_parent";
+    assert_eq!(damage_after(unreadable_table), None);
+
+    let wrong_index = "PRAGMA writable_schema = ON;
+        UPDATE sqlite_schema SET sql = 'CREATE INDEX by_x ON plain (-x)' WHERE name = 'by_x'";
+    assert!(damage_after(wrong_index).is_some());
+}
+
+#[test]
 fn a_scan_ends_if_the_wal_grows_too_much() {
     let (mut replica, _) = filled();
     let insert = |bytes| Command::sql(&format!("INSERT INTO large VALUES (zeroblob({bytes}))"));
