@@ -28,6 +28,10 @@ const DEFINITIONS: &str = "SELECT name, replace(replace(replace(replace(sql, ' '
 /// The WAL grows while the state is pinned. The allowed growth is the size of the database or this many bytes,
 /// whichever is larger. Beyond the allowed growth, the scan stops pausing. At twice the allowed growth, the scan fails.
 const MIN_WAL_ALLOWANCE: u64 = if cfg!(test) { 4 << 20 } else { 256 << 20 };
+/// The scan gives up when the WAL has grown by this many allowances.
+const MAX_SCAN_ALLOWANCES: u64 = 2;
+/// The check has one more, so that it can still find damage after the scan has given up.
+const MAX_CHECK_ALLOWANCES: u64 = MAX_SCAN_ALLOWANCES + 1;
 const BYTES_PER_WAL_CHECK: usize = 256 << 10;
 /// The check for damage looks at its pacer after this many steps. A step is an instruction or a page.
 const STEPS_PER_PAUSE: i32 = 100;
@@ -73,7 +77,7 @@ fn scan(db: &Connection, wal: &WalLimit, to: &mut Fingerprint) -> Result<(), Fat
     stack::run(|| Scan::new(db, to, Some(wal)).add_database())
 }
 
-/// Checks the database for damage, with the same pauses and limits as the scan.
+/// Checks the database for damage, with the same pauses as the scan.
 fn check(mut db: OwnedConnection, wal: &WalLimit, mut pacer: Pacer) -> Result<(), Fatal> {
     (wal.pool.setup)(&db)?;
 
@@ -81,7 +85,7 @@ fn check(mut db: OwnedConnection, wal: &WalLimit, mut pacer: Pacer) -> Result<()
     let mut pauses = 0_u32;
     let mut pace = move || -> Result<(), Fatal> {
         pauses = pauses.wrapping_add(1);
-        if pauses.is_multiple_of(PAUSES_PER_WAL_CHECK) && wal.must_hurry()? {
+        if pauses.is_multiple_of(PAUSES_PER_WAL_CHECK) && wal.must_hurry(MAX_CHECK_ALLOWANCES)? {
             pacer.stop_pausing();
         }
         Ok(pacer.pause()?)
@@ -114,12 +118,12 @@ struct WalLimit {
 }
 
 impl WalLimit {
-    /// Whether the WAL has used up its allowance. Fails at twice the allowance.
-    fn must_hurry(&self) -> Result<bool, Fatal> {
+    /// Whether the WAL has used up its allowance. Fails when it has used up `max_allowances`.
+    fn must_hurry(&self, max_allowances: u64) -> Result<bool, Fatal> {
         let growth = self.pool.wal_bytes().saturating_sub(self.first_bytes);
         match growth / self.allowance {
             0 => Ok(false),
-            1 => Ok(true),
+            used if used < max_allowances => Ok(true),
             _ => Err(
                 "the database's WAL has grown too much: compare when there are fewer writes".into(),
             ),
@@ -247,7 +251,7 @@ impl<'a> Scan<'a> {
         if self.unchecked_bytes >= BYTES_PER_WAL_CHECK {
             self.unchecked_bytes = 0;
             if let Some(wal) = self.wal
-                && wal.must_hurry()?
+                && wal.must_hurry(MAX_SCAN_ALLOWANCES)?
             {
                 self.to.stop_pausing();
             }

@@ -124,6 +124,34 @@ fn a_failed_scan_does_not_hide_damage() {
 }
 
 #[test]
+fn damage_is_found_even_if_the_wal_has_ended_the_scan() {
+    const LARGE: &str =
+        "CREATE TABLE large (i, bytes); CREATE INDEX part ON large (i) WHERE i < 5000;
+        WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 5000)
+        INSERT INTO large SELECT i, zeroblob(100) FROM n";
+    // The check meets the last row only after it has looked at the WAL.
+    const WRONG_INDEX: &str = "PRAGMA writable_schema = ON;
+        UPDATE sqlite_schema SET sql = replace(sql, '<', '<=') WHERE name = 'part'";
+
+    let error_after = |sql| {
+        let (replica, tool) = filled();
+        tool.execute_batch(LARGE).unwrap();
+        tool.execute_batch(sql).unwrap();
+
+        let pinned = replica.machine.fingerprint().unwrap().unwrap();
+        // This is two and a half times the allowance.
+        tool.execute_batch("INSERT INTO large VALUES (0, zeroblob(10 << 20))")
+            .unwrap();
+        Fingerprint::compute(pinned, None, None).unwrap_err()
+    };
+
+    let intact = error_after("");
+    assert!(intact.message.contains("WAL has grown"), "{intact}");
+    let damaged = error_after(WRONG_INDEX);
+    assert!(damaged.damage.is_some(), "{damaged}");
+}
+
+#[test]
 fn a_scan_ends_if_the_wal_grows_too_much() {
     let (mut replica, _) = filled();
     let insert = |bytes| Command::sql(&format!("INSERT INTO large VALUES (zeroblob({bytes}))"));
