@@ -26,7 +26,7 @@ const SCHEMA: &str = "sqlite_schema";
 const DEFINITIONS: &str = "SELECT name, replace(replace(replace(replace(sql, ' ', ''), char(9), ''), char(10), ''), char(13), '')
     FROM sqlite_schema WHERE sql IS NOT NULL AND tbl_name = ?1 COLLATE NOCASE";
 /// The WAL grows while the state is pinned. The allowed growth is the size of the database or this many bytes,
-/// whichever is larger. Beyond the allowed growth, the scan stops pausing. At twice the allowed growth, the scan fails.
+/// whichever is larger. Beyond the allowed growth, the work stops pausing.
 const MIN_WAL_ALLOWANCE: u64 = if cfg!(test) { 4 << 20 } else { 256 << 20 };
 /// The scan gives up when the WAL has grown by this many allowances.
 const MAX_SCAN_ALLOWANCES: u64 = 2;
