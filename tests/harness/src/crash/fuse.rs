@@ -57,6 +57,8 @@ impl MountedDisk {
     /// Unmounts the disk, and waits for the FUSE thread to exit.
     pub fn unmount(mut self) -> Result<()> {
         let session = self.session.take().context("mounted")?;
+        // Another test may have created a mount namespace, whose copy of this mount would keep the connection open.
+        mounts::unmount_lazily(&self.mount_point);
         match session.umount_and_join() {
             // The kernel returns this error if the unmount races with a request, such as the release of a closed file.
             Err(error) if error.kind() == ErrorKind::ConnectionAborted => Ok(()),
@@ -363,5 +365,35 @@ impl Filesystem for FuseDisk {
             255,
             PAGE_BYTES as u32,
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use processes::{Process, command};
+    use test_support::wait_until;
+
+    use super::*;
+
+    #[test]
+    fn a_copy_of_the_mount_in_another_namespace_does_not_prevent_unmounting() {
+        if let Some(missing) = mounts::unavailable_reason(true) {
+            eprintln!("SKIPPED: unmounting a simulated disk needs {missing}");
+            return;
+        }
+        let folder = tempfile::tempdir().unwrap();
+        let mounted = MountedDisk::mount(Arc::default(), folder.path()).unwrap();
+
+        let mut sleep = command("unshare");
+        sleep.args(["--mount", "sleep", "600"]);
+        let other = Process::start("unshare", sleep, None).unwrap();
+        wait_until("the other namespace", || {
+            fs::read_to_string(format!("/proc/{}/comm", other.pid())).unwrap() == "sleep\n"
+        });
+
+        mounted.unmount().unwrap();
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
     }
 }

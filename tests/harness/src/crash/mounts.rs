@@ -67,7 +67,7 @@ impl Drop for Tmpfs {
     }
 }
 
-/// Unmounts immediately, even if the file system is in use.
+/// Unmounts immediately, even if the file system is in use. This also ends the connection of a FUSE file system.
 pub fn unmount_lazily(mount_point: &Path) {
     // An error means that nothing is mounted here, or that this process may not unmount it.
     let _ = platform::detach(mount_point);

@@ -21,7 +21,7 @@ mod calls {
     }
 
     pub(crate) fn detach(at: &Path) -> Result<()> {
-        unmount(at, UnmountFlags::DETACH)
+        unmount(at, UnmountFlags::DETACH | UnmountFlags::FORCE)
     }
 }
 
