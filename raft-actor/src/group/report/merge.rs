@@ -132,13 +132,7 @@ impl<P: Ports> Group<P> {
         let status = sources.status;
         let peer = self.view.peers.get(&id);
         let answer = self.answer_of(id, status, sources.own);
-        let mut view = self.merged_view(member, answer, sources);
-
-        // An outnumbered node is the only member, so no other node reports on it.
-        let is_outnumbered = id == status.id && self.is_outnumbered();
-        if is_outnumbered {
-            view.unhealthy.get_or_insert(UnhealthyReason::Outnumbered);
-        }
+        let view = self.merged_view(member, answer, sources);
 
         let versions = match peer {
             Some(peer) if peer.record.has_connected => Some(Versions::of(peer.abilities)),
@@ -159,6 +153,14 @@ impl<P: Ports> Group<P> {
             _ if is_too_old => UnhealthyReason::ProgramTooOld,
             reason => reason,
         });
+
+        // An outnumbered node is the only member, so no other node reports on it. As in its health, this reason comes first.
+        let is_outnumbered = id == status.id && self.is_outnumbered();
+        let unhealthy = if is_outnumbered {
+            Some(UnhealthyReason::Outnumbered)
+        } else {
+            unhealthy
+        };
 
         let now = self.view.now.instant;
         let recent = answer
