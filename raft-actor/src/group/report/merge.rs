@@ -154,7 +154,7 @@ impl<P: Ports> Group<P> {
             reason => reason,
         });
 
-        // An outnumbered node is the only member, so no other node reports on it. As in its health, this reason comes first.
+        // An outnumbered node is the only member, so no other node reports on it. As in its condition, this comes first.
         let is_outnumbered = id == status.id && self.is_outnumbered();
         let unhealthy = if is_outnumbered {
             Some(UnhealthyReason::Outnumbered)
