@@ -13,6 +13,7 @@
 mod check;
 pub(crate) mod exit;
 pub(crate) mod failed_open;
+mod messages;
 mod options;
 mod scan;
 pub(crate) mod stall;
@@ -42,6 +43,7 @@ use crate::{
 };
 use exit::{ExitGuard, GuardedDb};
 use failed_open::open_or_clean_up;
+use messages::LastError;
 use options::{LOG, STATE};
 
 const BACKGROUND_ERRORS_PROPERTY: &str = "rocksdb.background-errors";
@@ -63,6 +65,7 @@ pub(crate) struct RocksDb {
     /// Table files that begin before this index are not merged. These files can be damaged, and merging a damaged file
     /// would make the database fail.
     merge_from: AtomicU64,
+    last_error: Arc<LastError>,
 }
 
 /// Opens the database of the data folder `dir`, and runs `check` on it. If the end of the MANIFEST is incomplete or
@@ -138,9 +141,15 @@ impl RocksDb {
     fn open_writable(path: &Path, fresh: bool) -> Result<Self, StorageError> {
         let guard = ExitGuard::acquire();
         let families = options::column_families(&existing_families(path)?, max_file_bytes(path));
-        let options = options::database_options(fresh);
+        let last_error = Arc::<LastError>::default();
+        let mut options = options::database_options(fresh);
+        options.set_info_logger(Arc::clone(&last_error).logger());
+
         let db = open_or_clean_up(path, || DB::open_cf_descriptors(&options, path, families));
-        Self::from_db(path, db, &guard, true)
+        Ok(Self {
+            last_error,
+            ..Self::from_db(path, db, &guard, true)?
+        })
     }
 
     fn from_db(
@@ -156,6 +165,7 @@ impl RocksDb {
             is_writable,
             torn_manifest: None,
             merge_from: 0.into(),
+            last_error: Arc::default(),
         })
     }
 
@@ -273,15 +283,14 @@ impl Database for RocksDb {
             return Ok(());
         }
 
-        // Until RocksDB has recovered, every write returns the cause of the background error. The file LOG may lack the
-        // cause, because RocksDB cannot write to that file on a full disk.
+        // Until RocksDB has recovered, every write returns the cause of the background error.
         let action = "flush or compact in the background";
         let failed = database_error(&self.path, action);
         let empty = || Ok(WriteBatch::default());
         stall::write_batch(&self.db, WriteOptions::default(), empty, failed)?;
 
-        let log = self.path.join("LOG");
-        let cause = format!("{errors} errors; see {}", log.display());
+        let cause = self.last_error.wait();
+        let cause = cause.unwrap_or_else(|| format!("{errors} errors"));
         Err(StorageError::Database {
             action,
             path: self.path.clone(),

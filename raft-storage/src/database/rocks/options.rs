@@ -3,8 +3,8 @@
 
 use raft_core::LogIndex;
 use rocksdb::{
-    BlockBasedOptions, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode, LogLevel,
-    Options, ReadOptions, WriteOptions,
+    BlockBasedOptions, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode, Options,
+    ReadOptions, WriteOptions,
 };
 
 use crate::{format::run, platform::open_files_limit};
@@ -89,10 +89,7 @@ pub(super) fn database_options(fresh: bool) -> Options {
     // By default, RocksDB starts 16 threads per column family at startup, although there are only a few files to open.
     options.set_max_file_opening_threads(1);
 
-    // Limit RocksDB's own log messages to two small files.
-    options.set_log_level(LogLevel::Warn);
-    options.set_keep_log_file_num(2);
-    options.set_max_log_file_size(1 << 20);
+    // Nothing reads the statistics that RocksDB would add to its log messages.
     options.set_stats_dump_period_sec(0);
     options
 }
