@@ -65,7 +65,9 @@ mod tests {
             let table = dir.path().join(format!("{number:06}.sst"));
             std::os::unix::fs::symlink("/dev/full", table).unwrap();
         }
-        store.db.flush_cf(store.family(LOG)).unwrap_err();
+
+        // This call succeeds if its thread wakes up only after the second flush.
+        let _ = store.db.flush_cf(store.family(LOG));
         wait_until("RocksDB has recovered", || put().is_ok());
 
         let error = store.check_health().unwrap_err().to_string();
