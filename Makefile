@@ -74,14 +74,11 @@ help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
 # Without RocksDB, the programs and their data have a folder of their own. The dependencies are shared.
-# This is the quickest way to try the library, so it leaves out what only contributors need from the dev profile.
 ifeq ($(STORE),segments)
 demo chat: DEMO_ENV = export CARGO_TARGET_DIR=$(TARGET)/segments CARGO_BUILD_BUILD_DIR=$(TARGET);
 demo chat: AS_FOR_TESTS =
 demo chat: PROGRAMS = $(TARGET)/segments/$(PROFILE_FOLDER)
-demo chat: BUILD = cargo build $(LOCKED) --package demo-chat --package harness --no-default-features \
-	--profile $(PROFILE) --config profile.dev.incremental=false --config profile.dev.debug=false \
-	--config profile.dev.package.raft-actor-core.opt-level=0
+demo chat: BUILD = cargo build $(LOCKED) --package demo-chat --no-default-features --profile $(PROFILE)
 test: PACKAGES = $(WITHOUT_ROCKSDB)
 test: EXAMPLES := $(filter-out documents,$(EXAMPLES))
 endif
@@ -112,13 +109,9 @@ demo test: setup
 	esac; \
 	$(SUBMAKE) $@ STORE=$$store --old-file=rocksdb
 else
-# With QUICK=1, as in `docs-check`, the scripted conversation reuses the programs of `make test`.
 demo: $(STORE_SETUP) ## run three nodes, and chat on the first one (FRESH=1: delete the earlier chat; PORT=7001: the first of three ports; STORE=segments: no RocksDB)
-	@$(DEMO_ENV) if [[ -t 0 && -t 1 ]]; then \
-		$(BUILD) --bin demo-chat $(AS_FOR_TESTS); PROGRAMS=$(PROGRAMS) PORT=$(PORT) scripts/demo; \
-	else \
-		$(BUILD) $(if $(QUICK),$(ALL_PROGRAMS),--bin demo-chat --bin harness $(AS_FOR_TESTS)); $(PROGRAMS)/harness demo --port $(PORT); \
-	fi
+	@$(DEMO_ENV) $(BUILD) --bin demo-chat $(AS_FOR_TESTS); export PROGRAMS=$(PROGRAMS) PORT=$(PORT); \
+	if [[ -t 0 && -t 1 ]]; then scripts/demo; else scripts/conversation; fi
 
 test: $(STORE_SETUP) ## run the unit and integration tests (STORE=segments: no RocksDB)
 	@mkdir -p $(FIGURES_DIR)

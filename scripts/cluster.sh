@@ -1,4 +1,4 @@
-# Sourced by `demo` and `chat`: a cluster of three demo-chat nodes on this machine. PORT= is the first node's port.
+# Sourced by `demo`, `conversation` and `chat`: a cluster of three demo-chat nodes on this machine. PORT= is the first node's port.
 
 first_port=${PORT:-7001}
 if ! [[ $first_port =~ ^[1-9][0-9]*$ ]] || ((first_port < 1 || first_port > 65533)); then

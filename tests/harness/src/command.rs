@@ -24,15 +24,6 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Shows a chat between three nodes that continues after the leader is killed.
-    Demo {
-        /// The first of three consecutive ports.
-        #[arg(long, default_value_t = 7001, value_parser = clap::value_parser!(u16).range(1..=65_533))]
-        port: u16,
-        /// The data folder, which must be empty or not exist [default: demo/script in the target folder].
-        #[arg(long)]
-        data: Option<PathBuf>,
-    },
     /// Sends messages from three nodes while killing nodes, and checks that none is reordered, lost or duplicated.
     Order {
         /// Runs only this part [default: all].
@@ -252,7 +243,6 @@ fn check_system(command: &Command) -> Result<()> {
 fn run_subcommand(command: Command) -> Result<bool> {
     check_system(&command)?;
     match command {
-        Command::Demo { port, data } => chat::demo::run_demo(port, data),
         Command::Order {
             part,
             released,

@@ -2,7 +2,7 @@
 //!
 //! [`command`] has the subcommands. Each is a module, or a group of them:
 //!
-//! - [`chat`] nodes of demo-chat: `kill`, `demo`
+//! - [`chat`] nodes of demo-chat: `kill`
 //! - [`order`] the order of the messages in such clusters, also beside released nodes
 //! - [`replicas`] nodes of a small replicated application with a control connection, used by the modules below
 //! - [`api`] what users of the library rely on; [`linear`] checks histories for linearizability

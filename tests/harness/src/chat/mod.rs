@@ -5,11 +5,10 @@
 //! - [`cluster`] several nodes, each with its own port and folder
 //! - [`under_load`] sends messages from all nodes while the cluster is disrupted
 //! - [`audit`] compares the messages sent and their outcomes with what was delivered
-//! - [`kill`], [`demo`] the subcommands
+//! - [`kill`] the subcommand
 
 pub(crate) mod audit;
 pub mod cluster;
-pub(crate) mod demo;
 pub(crate) mod kill;
 pub mod node;
 pub mod output;
