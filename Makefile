@@ -1,6 +1,7 @@
 # `make help` lists the everyday commands. tests/README.md describes the tiers of checks, and their targets.
 #
 # CARGO_TARGET_DIR   cargo's target folder (default: target)
+# CARGO_INCREMENTAL  1 makes the first build slower, and the builds after an edit faster (default: 0)
 # RAFT_ACTOR_CACHE   the cache for RocksDB, tools and released programs (default: ~/.cache/raft-actor)
 # PROFILE            the profile of the nodes and the harness: release (default) or dev, which has debug assertions
 # ROCKSDB=source     compile RocksDB, even if ROCKSDB_LIB_DIR or conda-forge has a build
@@ -21,6 +22,8 @@ PROGRAMS = $(TARGET)/$(PROFILE_FOLDER)
 export CARGO_TARGET_DIR := $(TARGET)
 # Programs that measure write their figures here, and print them as `FIGURE area.name value unit limit ok|unmet|missed`.
 export FIGURES_DIR := $(TARGET)/figures
+# Incremental compilation makes a first build slower, and needs gigabytes of disk space.
+export CARGO_INCREMENTAL ?= 0
 # The recipes pass these as arguments, so they are kept out of the environment.
 unexport PROFILE SEED
 # This variable would override the choice in .cargo/config.toml.
