@@ -149,6 +149,33 @@ impl Config {
         self.automatic_upgrade(false)
     }
 
+    /// For tests of this library on a busy machine: lets a stop wait at least this long for the state machine, and as long
+    /// for the subscribers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn min_stop_timeout(mut self, timeout: Duration) -> Self {
+        self.min_stop_timeout = timeout;
+        self
+    }
+
+    /// For tests of this library, which run many nodes on few cores: sets how often an idle node wakes up. Its timeouts
+    /// keep their length, but expire up to `interval` late. That must be shorter than the heartbeat interval.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn wake_interval(mut self, interval: Duration) -> Self {
+        self.wake_interval = interval;
+        self
+    }
+
+    /// With leases, an event counts as at most one tick, so the node must wake up for each.
+    pub(crate) fn timer_interval(&self) -> Duration {
+        if self.lease_reads.is_some() {
+            TICK
+        } else {
+            self.wake_interval
+        }
+    }
+
     /// For tests of this library: sets a function that is called at each step of joining and leaving.
     #[doc(hidden)]
     #[must_use]

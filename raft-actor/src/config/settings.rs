@@ -140,6 +140,10 @@ settings! {
         join_addresses: Vec<String> = Vec::new(),
         labels: crate::message::labels::Labels = crate::message::labels::Labels::new(),
         steps: StepHook = StepHook::default(),
+        /// The lower limit for the timeouts with which a stop waits for the state machine and the subscribers.
+        min_stop_timeout: Duration = Duration::ZERO,
+        /// How often the node wakes up without another event.
+        wake_interval: Duration = TICK,
         /// For how long a node with a database keeps a full snapshot after its last use.
         snapshot_pause: Duration = Duration::from_mins(5),
     }

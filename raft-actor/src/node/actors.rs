@@ -147,6 +147,7 @@ pub(super) fn create_actors(
         peer_senders,
         snapshot_sender: SnapshotSender::new(local_node.clone(), &limits)
             .with_rate(shared.memory.transfer_rate.clone()),
+        min_stop_timeout: config.min_stop_timeout,
     };
     let shell = Shell {
         node: address,

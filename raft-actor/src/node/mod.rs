@@ -31,7 +31,6 @@ use raft_core::{LogId, NodeId};
 use raft_net::{Inbound, Inquiry, PeerEvent, SnapshotArrived, SnapshotSent};
 
 use crate::comparison::{Compare, CompareError, Comparison};
-use crate::config::TICK;
 use crate::errors::{NodeEnded, ShortenLogError, SnapshotError};
 use crate::group::event_loop::event::Event;
 use crate::group::membership::leader_request::LeaderRequest;
@@ -144,7 +143,10 @@ impl Actor for Node {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        raft_storage::run_periodically(ctx, TICK, |node, ctx| node.handle_event(Event::Tick, ctx));
+        let interval = self.group.view.config.timer_interval();
+        raft_storage::run_periodically(ctx, interval, |node, ctx| {
+            node.handle_event(Event::Tick, ctx)
+        });
         self.handle_event(Event::Started, ctx);
     }
 }

@@ -33,6 +33,8 @@ pub(crate) struct Components {
     /// The connections to the current peers.
     pub(crate) peer_senders: PeerSenders,
     pub(crate) snapshot_sender: SnapshotSender,
+    /// Raises the timeouts for stopping [`Delivery`]. Only tests set it.
+    pub(crate) min_stop_timeout: Duration,
 }
 
 /// The node's connections to its peers, shared between its threads.
@@ -99,9 +101,12 @@ impl Components {
 
     /// Stops [`Delivery`]. Only a blocked state machine is an error, and a slow subscriber is not.
     async fn stop_delivery(&self, mode: StopMode) -> Result<(), NodeFailure> {
-        let stopped = timeout(DELIVERY_STOP_TIMEOUT, self.delivery.send(StopApplying))
+        let step_timeout = DELIVERY_STOP_TIMEOUT.max(self.min_stop_timeout);
+        let subscriber_timeout = SUBSCRIBER_TIMEOUT.max(self.min_stop_timeout);
+
+        let stopped = timeout(step_timeout, self.delivery.send(StopApplying))
             .await
-            .map_err(|_| NodeFailure::StateMachineBusy(DELIVERY_STOP_TIMEOUT))?;
+            .map_err(|_| NodeFailure::StateMachineBusy(step_timeout))?;
 
         // A mailbox error means that the actor has already stopped.
         if let Ok((last, subscriptions)) = stopped
@@ -112,10 +117,10 @@ impl Components {
                     subscription.wait_until_handled(last).await;
                 }
             };
-            if timeout(SUBSCRIBER_TIMEOUT, handled).await.is_err() {
+            if timeout(subscriber_timeout, handled).await.is_err() {
                 tracing::warn!(
                     "stopping although a subscribed actor or stream has not handled the log up to entry {last} within \
-                     {SUBSCRIBER_TIMEOUT:?}: before `Shutdown`, await `Subscription::caught_up` for a slow actor, and \
+                     {subscriber_timeout:?}: before `Shutdown`, await `Subscription::caught_up` for a slow actor, and \
                      drop an unused stream"
                 );
             }
@@ -128,7 +133,7 @@ impl Components {
                 running_saves.closed().await;
             }
         };
-        let _ = timeout(DELIVERY_STOP_TIMEOUT, saved).await;
+        let _ = timeout(step_timeout, saved).await;
         Ok(())
     }
 }
