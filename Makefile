@@ -95,9 +95,6 @@ PRIVILEGED_TESTS = $(SETUID_TESTS) $(call if_privileged,needs_mount,unshare --mo
 
 .PHONY: demo test
 demo test: PROFILE := dev
-# Most tests wait for timers and disks, so one binary alone leaves the processors idle.
-test: export BINARIES ?= 4
-test: export THREADS_PER_CORE ?= 6
 ifeq ($(STORE),)
 # Only these two targets fall back to segments. The exit code 3 means that a tool is missing.
 FALLBACK = make $@ uses the store segments, because the tools for RocksDB are missing. `make rocksdb` names them.
@@ -107,7 +104,7 @@ demo test: setup
 	@code=0; scripts/rocksdb || code=$$?; \
 	case $$code in \
 		0) store=rocksdb ;; \
-		3) store=segments; notice='$(FALLBACK)'; echo "$$notice" >&2; trap 'echo "$$notice" >&2' EXIT ;; \
+		3) store=segments; notice='$(FALLBACK)'; echo "$$notice" >&2; [[ $@ == test ]] || trap 'echo "$$notice" >&2' EXIT ;; \
 		*) exit $$code ;; \
 	esac; \
 	$(SUBMAKE) $@ STORE=$$store --old-file=rocksdb
@@ -132,7 +129,7 @@ check: ## check the format, run clippy and the libraries' quick tests; needs no 
 	@scripts/setup lint
 	cargo fmt --all --check
 	cargo clippy $(LOCKED) $(WITHOUT_ROCKSDB) --all-targets -- -D warnings
-	scripts/tests $(LOCKED) $(LIBRARIES) --package raft-actor-http --package raft-actor-sqlite --no-default-features --quiet \
+	scripts/tests $(LOCKED) $(LIBRARIES) --package raft-actor-http --package raft-actor-sqlite --no-default-features \
 		--features raft-actor/cli,raft-actor-http/server,raft-actor-http/client --lib --test protocol
 
 # What .ci/run runs after `lint` and `test`.

@@ -27,7 +27,16 @@ say() { printf '%s: %s\n' "$name" "$*" >&2; }
 die() { say "$*"; exit 1; }
 needs_linux() { [[ $system == Linux ]] || die "this script needs Linux"; }
 
-cores() { nproc 2>/dev/null || getconf _NPROCESSORS_ONLN; }
+# Prints how many cores this process can use. A container can have a quota of fewer cores than it sees.
+cores() {
+  local count quota period
+  count=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
+  if { read -r quota period </sys/fs/cgroup/cpu.max; } 2>/dev/null && [[ $quota != max ]] && ((quota < count * period)); then
+    count=$(((quota + period - 1) / period))
+  fi
+  echo "$count"
+}
+
 sha256() { if command -v sha256sum >/dev/null; then sha256sum; else shasum -a 256; fi; }
 
 # Locks a file through descriptor 9, until this shell and its children have closed it. macOS has Perl, but no flock.
