@@ -3,11 +3,10 @@
 mod needs_mount {
     use std::fs::{self, File};
     use std::io::Write as _;
-    use std::path::PathBuf;
-    use std::process::Stdio;
+    use std::path::{Path, PathBuf};
 
-    use processes::{Capture, Process, Signal, command};
-    use test_support::{TIMEOUT, free_ports, http, wait_for};
+    use processes::{Cluster, Node, Process, Signal, command};
+    use test_support::{TIMEOUT, http, wait_for};
 
     /// A program, and requests that add about 100 KB to its state.
     struct Program {
@@ -52,27 +51,22 @@ mod needs_mount {
         /// The mount, as other processes can reach it.
         path: PathBuf,
         owner: Process,
-        _folder: tempfile::TempDir,
     }
 
     impl Disk {
-        fn new() -> Self {
-            let folder = tempfile::tempdir().unwrap();
+        /// Mounts the disk at `disk` in `folder`.
+        fn new(folder: &Path) -> Self {
             let script = "mkdir disk && mount -t tmpfs -o size=24M,nr_inodes=200,mode=700 tmpfs disk \
                           && mkdir disk/filler && exec sleep 3600";
             let mut mount = command("unshare");
             mount
                 .args(["--mount", "sh", "-c", script])
-                .current_dir(&folder);
+                .current_dir(folder);
             let owner = Process::start("the disk", mount, None).unwrap();
 
             let path = PathBuf::from(format!("/proc/{}/cwd/disk", owner.pid()));
             assert!(wait_for(TIMEOUT, || fs::metadata(path.join("filler")).ok()).is_some());
-            Self {
-                path,
-                owner,
-                _folder: folder,
-            }
+            Self { path, owner }
         }
 
         fn filler(&self, number: u32) -> PathBuf {
@@ -113,49 +107,40 @@ mod needs_mount {
     }
 
     /// The only node of a cluster, on its own disk.
-    struct Node {
+    struct Scenario {
         program: Program,
         disk: Disk,
-        ports: Vec<u16>,
+        cluster: Cluster,
     }
 
-    impl Node {
+    impl Scenario {
         fn new(program: Program) -> Self {
+            // With a list of peers, a new node does not wait to see whether a cluster expects it.
+            let cluster = Cluster::new(program.path, 1).unwrap();
+            let mut cluster = cluster.with_fixed_ids().with_http();
+            let disk = Disk::new(&cluster.folder);
+
+            let owner = disk.owner.pid().to_string();
+            cluster[0]
+                .args(["--data=disk/data", "--store", program.store])
+                .wrap(["nsenter", "--mount", "--wd", "--target", &owner]);
             Self {
                 program,
-                disk: Disk::new(),
-                ports: free_ports(2).unwrap(),
+                disk,
+                cluster,
             }
         }
 
-        /// Returns the process once it has accepted a write, or `None` if it has exited as it should.
-        fn start(&self) -> Option<Process> {
-            let mut node = command("nsenter");
-            node.args([
-                "--mount",
-                "--wd",
-                "--target",
-                &self.disk.owner.pid().to_string(),
-            ]);
-            node.arg(self.program.path)
-                .args(["--store", self.program.store]);
-            node.args(["--data=disk/data", "--propose-timeout=60s"]);
-            node.stdout(Stdio::null());
-            // With a list of peers, a new node does not wait to see whether a cluster expects it.
-            node.args(["--id=1", &format!("--peers=1=127.0.0.1:{}", self.ports[0])]);
-            node.arg(format!("--http=127.0.0.1:{}", self.ports[1]));
-            let process = Process::start("the node", node, Capture::in_memory().ok()).unwrap();
-
-            let has_written = wait_for(TIMEOUT, || match process.exit_status() {
-                Some(_) => Some(false),
-                None => self.write().then_some(true),
-            });
-            if has_written == Some(true) {
-                return Some(process);
+        /// Returns `true` once the node has accepted a write, or `false` if it has exited as it should.
+        fn start(&mut self) -> bool {
+            self.cluster[0].start().unwrap();
+            let has_written = self.cluster[0]
+                .wait_until("a write", || self.write())
+                .is_ok();
+            if !has_written {
+                assert_exits_for_a_restart(&self.cluster[0]);
             }
-
-            assert_exits_for_a_restart(&process);
-            None
+            has_written
         }
 
         fn write(&self) -> bool {
@@ -167,17 +152,20 @@ mod needs_mount {
         }
 
         fn send(&self, route: &str, body: &str) -> bool {
-            let answer = http::exchange(self.ports[1], route, &[], body);
+            let answer = http::exchange(self.cluster[0].http_port, route, &[], body);
             answer.is_ok_and(|(status, _)| status < 300)
         }
 
-        /// Fills the disk, and restarts the node as a supervisor would, while the space returns in small steps.
-        fn restart_until_it_has_space(&self, shortage: Shortage) -> Process {
+        /// Fills the disk, and restarts the node as a supervisor would, while the space returns in small steps. Kills
+        /// the node once it runs.
+        fn restart_until_it_has_space(&mut self, shortage: Shortage) {
             self.disk.fill(shortage);
             for round in 0..50 {
-                if let Some(process) = self.start() {
+                if self.start() {
                     self.disk.free_all();
-                    return process;
+                    self.cluster[0].process().signal(Signal::KILL);
+                    self.cluster[0].wait_for_exit().unwrap();
+                    return;
                 }
                 self.disk.free_some(shortage, round);
             }
@@ -186,9 +174,9 @@ mod needs_mount {
     }
 
     #[track_caller]
-    fn assert_exits_for_a_restart(process: &Process) {
-        let status = process.wait(TIMEOUT).unwrap();
-        let log = process.read_log();
+    fn assert_exits_for_a_restart(node: &Node) {
+        let status = node.wait_for_exit().unwrap();
+        let log = node.log();
         assert_eq!(status.code(), Some(1), "{log}");
 
         // The manual leads from these words to its section about a full disk.
@@ -198,33 +186,27 @@ mod needs_mount {
         assert!(error.is_some_and(names_cause), "{log}");
     }
 
-    fn kill(process: &Process) {
-        process.signal(Signal::KILL);
-        process.wait(TIMEOUT).unwrap();
-    }
-
     fn check_starts_on_a_full_disk(program: Program, shortage: Shortage) {
-        let node = Node::new(program);
-        kill(&node.restart_until_it_has_space(shortage));
+        let mut scenario = Scenario::new(program);
+        scenario.restart_until_it_has_space(shortage);
 
         // The node fails while it runs, and then at each start.
-        let process = node.start().unwrap();
-        assert!(node.send("POST /v1/node/snapshot", ""));
-        node.disk.fill(Shortage::Bytes);
-        assert!((0..1000).any(|_| !node.write()));
-        assert_exits_for_a_restart(&process);
-        node.disk.free_all();
-        kill(&node.restart_until_it_has_space(shortage));
+        assert!(scenario.start());
+        assert!(scenario.send("POST /v1/node/snapshot", ""));
+        scenario.disk.fill(Shortage::Bytes);
+        assert!((0..1000).any(|_| !scenario.write()));
+        assert_exits_for_a_restart(&scenario.cluster[0]);
+        scenario.disk.free_all();
+        scenario.restart_until_it_has_space(shortage);
 
         // After a clean stop, a database has to create its temporary files again.
-        let process = node.start().unwrap();
-        process.signal(Signal::TERM);
-        assert!(process.wait(TIMEOUT).unwrap().success());
-        kill(&node.restart_until_it_has_space(shortage));
+        assert!(scenario.start());
+        scenario.cluster[0].stop().unwrap();
+        scenario.restart_until_it_has_space(shortage);
 
         // This start restores the database from the snapshot.
-        if fs::remove_dir_all(node.disk.path.join("data/state")).is_ok() {
-            kill(&node.restart_until_it_has_space(shortage));
+        if fs::remove_dir_all(scenario.disk.path.join("data/state")).is_ok() {
+            scenario.restart_until_it_has_space(shortage);
         }
     }
 
@@ -256,13 +238,14 @@ mod needs_mount {
     #[ignore = "needs root on Linux, to mount"]
     fn failed_starts_of_rocksdb_do_not_use_up_the_space_that_returns() {
         for store in ["rocksdb", "segments"] {
-            let node = Node::new(Program { store, ..DOCUMENTS });
-            kill(&node.start().unwrap());
-            node.disk.fill(Shortage::Files);
+            let mut scenario = Scenario::new(Program { store, ..DOCUMENTS });
+            assert!(scenario.start());
+            scenario.cluster[0].kill().unwrap();
+            scenario.disk.fill(Shortage::Files);
 
             let has_started = (0..25).any(|round| {
-                node.disk.free_some(Shortage::Files, round);
-                node.start().is_some()
+                scenario.disk.free_some(Shortage::Files, round);
+                scenario.start()
             });
             assert!(has_started, "{store}");
         }

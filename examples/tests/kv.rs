@@ -1,182 +1,147 @@
 //! Runs three nodes of `kv`, and checks that each of them has the writes of the others while nodes are killed,
 //! restarted and removed.
 
-use std::path::Path;
+use std::net::TcpStream;
 
-use processes::{Capture, Process, Signal, command};
-use test_support::http;
-use test_support::{TIMEOUT, wait_for, wait_until};
-
-use crate::patient_command;
+use processes::{Cluster, Node, Signal, command};
+use test_support::{TIMEOUT, http, wait_for, wait_until};
 
 const KV: &str = env!("CARGO_BIN_EXE_kv");
 
-/// A process of `kv`, which is killed when this value is dropped.
-struct Node {
-    process: Process,
-    /// The port of the HTTP server.
-    http: u16,
+/// Describes a cluster that node 0 creates.
+fn new_cluster(size: usize) -> Cluster {
+    Cluster::new(KV, size).unwrap().led_by_first().with_http()
 }
 
-impl Node {
-    /// Starts a node that joins `member` or creates a cluster, and waits until it accepts requests.
-    fn start(port: u16, folder: &Path, member: Option<u16>) -> Self {
-        let join = member.map(|member| format!("--cluster-start=join=127.0.0.1:{member}"));
-        Self::start_with(port, folder, join)
-    }
+/// Starts a node, and waits until it has printed that it accepts requests.
+fn start(node: &mut Node) {
+    node.start().unwrap();
+    node.wait_for_lines(&node.url(), 1).unwrap();
+}
 
-    /// Starts a node with further flags, and waits until it accepts requests. By default, it creates a cluster.
-    fn start_with(port: u16, folder: &Path, flags: impl IntoIterator<Item = String>) -> Self {
-        let mut command = patient_command(KV);
-        // The operating system chooses the port of the HTTP server, and the program prints it.
-        command.args(["--http", "127.0.0.1:0"]);
-        command.args(["--at", &format!("127.0.0.1:{port}")]);
-        command.arg("--data").arg(folder.join(port.to_string()));
-        command.env("RAFT_CLUSTER_START", "lead").args(flags);
-        let output = Capture::in_memory().unwrap();
-        command.stdout(output.stdio().unwrap());
-        let process = Process::start("kv", command, Capture::in_memory().ok()).unwrap();
-        let http = wait_for(TIMEOUT, || http::port_in(&output.text()))
-            .unwrap_or_else(|| panic!("{}", process.error_with_log("did not start")));
-        Self { process, http }
-    }
+/// Starts a cluster of one node, with further flags.
+fn start_alone(flags: &[&str]) -> Cluster {
+    let mut cluster = new_cluster(1).args(flags);
+    start(&mut cluster[0]);
+    cluster
+}
 
-    /// Starts a cluster of one node.
-    fn alone(folder: &Path) -> Self {
-        Self::start(test_support::free_ports(1).unwrap()[0], folder, None)
-    }
+/// Sends a request, and returns the status and the body of the response.
+fn request(node: &Node, method: &str, path: &str, body: &str) -> (u16, String) {
+    let (status, body) = exchange(node, &format!("{method} {path}"), &[], body);
+    (status, body.trim_end().to_owned())
+}
 
-    /// Sends a request, and returns the status and the body of the response.
-    fn request(&self, method: &str, path: &str, body: &str) -> (u16, String) {
-        let (status, body) = self.exchange(&format!("{method} {path}"), &[], body);
-        (status, body.trim_end().to_owned())
-    }
+/// Sends a request with these headers, and returns the status and the exact body of the response.
+fn exchange(node: &Node, line: &str, headers: &[&str], body: impl AsRef<[u8]>) -> (u16, String) {
+    http::exchange(node.http_port, line, headers, body).unwrap()
+}
 
-    /// Sends a request with these headers, and returns the status and the exact body of the response.
-    fn exchange(&self, line: &str, headers: &[&str], body: impl AsRef<[u8]>) -> (u16, String) {
-        http::exchange(self.http, line, headers, body).unwrap()
-    }
+/// Sends JSON to a route of raft-http, and returns the body of the response.
+fn post(node: &Node, route: &str, json: &str) -> String {
+    exchange(node, &format!("POST /v1/{route}"), &[], json).1
+}
 
-    /// Sends JSON to a route of raft-http, and returns the body of the response.
-    fn post(&self, route: &str, json: &str) -> String {
-        self.exchange(&format!("POST /v1/{route}"), &[], json).1
-    }
+/// Sends SIGHUP, and waits until the node has logged it.
+fn reload(node: &Node) {
+    let count = || node.log().matches("received SIGHUP").count();
+    let before = count();
+    node.process().signal(Signal::HUP);
+    node.wait_until("the reload", || count() > before).unwrap();
+    assert_eq!(node.process().exit_status(), None);
+}
 
-    /// Sends SIGHUP, and waits until the node has logged it.
-    fn reload(&self) {
-        let count = || self.process.read_log().matches("received SIGHUP").count();
-        let before = count();
-        self.process.signal(Signal::HUP);
-        wait_for(TIMEOUT, || {
-            (count() > before || self.process.exit_status().is_some()).then_some(())
-        })
-        .unwrap();
-        assert_eq!(self.process.exit_status(), None);
-    }
+fn put(node: &Node, key: &str, value: &str) {
+    let (status, body) = request(node, "PUT", &format!("/kv/{key}"), value);
+    assert_eq!(status, 200, "{body}");
+}
 
-    fn put(&self, key: &str, value: &str) {
-        let (status, body) = self.request("PUT", &format!("/kv/{key}"), value);
-        assert_eq!(status, 200, "{body}");
-    }
+fn get(node: &Node, key: &str) -> (u16, String) {
+    request(node, "GET", &format!("/kv/{key}"), "")
+}
 
-    fn get(&self, key: &str) -> (u16, String) {
-        self.request("GET", &format!("/kv/{key}"), "")
-    }
-
-    /// Waits until the process has ended, which must be without an error.
-    fn wait_for_success(&self) {
-        let status = self.process.wait(TIMEOUT).unwrap();
-        assert!(status.success(), "{status}");
-    }
-
-    /// Waits until the response of `/members` fulfils a condition.
-    fn wait_for_members(&self, condition: impl Fn(&str) -> bool) {
-        let members = || self.request("GET", "/members", "").1;
-        let fulfilled = wait_for(TIMEOUT, || condition(&members()).then_some(()));
-        fulfilled.unwrap_or_else(|| panic!("{:?}", members()));
-    }
+/// Waits until the response of `/members` fulfils a condition.
+fn wait_for_members(node: &Node, condition: impl Fn(&str) -> bool) {
+    let members = || request(node, "GET", "/members", "").1;
+    let fulfilled = wait_for(TIMEOUT, || condition(&members()).then_some(()));
+    fulfilled.unwrap_or_else(|| panic!("{:?}", members()));
 }
 
 #[test]
 fn writes_are_read_on_all_nodes_while_nodes_are_killed_and_removed() {
-    let folder = tempfile::tempdir().unwrap();
-    let port = test_support::free_ports(3).unwrap()[0];
-    let start = |n: u16, member: Option<u16>| {
-        let member = member.map(|n| port + n);
-        Node::start(port + n, folder.path(), member)
-    };
-    let first = start(0, None);
-    first.put("a", "1");
-    let second = start(1, Some(0));
-    let third = start(2, Some(0));
-    assert_eq!(third.get("a"), (200, "1".into()));
-    assert_eq!(third.get("b").0, 404);
-    second.put("b", "2");
-    assert_eq!(third.get("b"), (200, "2".into()));
-    assert_eq!(first.request("DELETE", "/kv/a", "").1, "1");
-    assert_eq!(second.get("a").0, 404);
-    let stale = third.request("GET", "/kv/b?stale", "");
+    let mut cluster = new_cluster(3);
+    let [first, second, third] = cluster.nodes.as_mut_array().unwrap();
+    start(first);
+    put(first, "a", "1");
+    start(second);
+    start(third);
+    assert_eq!(get(third, "a"), (200, "1".into()));
+    assert_eq!(get(third, "b").0, 404);
+    put(second, "b", "2");
+    assert_eq!(get(third, "b"), (200, "2".into()));
+    assert_eq!(request(first, "DELETE", "/kv/a", "").1, "1");
+    assert_eq!(get(second, "a").0, 404);
+    let stale = request(third, "GET", "/kv/b?stale", "");
     assert!(stale == (200, "2".into()) || stale.0 == 404, "{stale:?}");
 
     // With three voters, any one can be killed, even the leader. Earlier writes are not lost, and new ones succeed.
     let one_may_fail = |members: &str| members.contains("1 of 3 voters may fail");
-    second.wait_for_members(one_may_fail);
-    drop(first);
-    second.put("c", "3");
-    assert_eq!(third.get("b"), (200, "2".into()));
-    let first = start(0, Some(1));
-    assert_eq!(first.get("c"), (200, "3".into()));
+    wait_for_members(second, one_may_fail);
+    first.kill().unwrap();
+    put(second, "c", "3");
+    assert_eq!(get(third, "b"), (200, "2".into()));
+    start(first.args([format!("--cluster-start=join={}", second.address)]));
+    assert_eq!(get(first, "c"), (200, "3".into()));
 
     // A node that leaves the cluster also ends its process.
-    third.wait_for_members(one_may_fail);
-    let (_, metrics) = third.request("GET", "/metrics", "");
+    wait_for_members(third, one_may_fail);
+    let (_, metrics) = request(third, "GET", "/metrics", "");
     assert!(
         metrics.contains("\nraft_is_leader{node=\"3\"} "),
         "{metrics}"
     );
     assert_eq!(
-        third.request("POST", "/leave", ""),
+        request(third, "POST", "/leave", ""),
         (200, "removed from the cluster".into())
     );
-    third.wait_for_success();
+    third.wait_for_success().unwrap();
     // The node is listed until it has received its removal.
-    second.wait_for_members(|members| {
+    wait_for_members(second, |members| {
         members.contains("of 2 voters may fail") && !members.contains("node 3 ")
     });
-    second.put("d", "4");
-    assert_eq!(first.get("d"), (200, "4".into()));
+    put(second, "d", "4");
+    assert_eq!(get(first, "d"), (200, "4".into()));
 
     // SIGTERM shuts a node down without an error, even if it is sent twice, as `timeout` does.
-    first.process.signal(Signal::TERM);
-    first.process.signal(Signal::TERM);
-    first.wait_for_success();
-    drop(second);
+    first.process().signal(Signal::TERM);
+    first.process().signal(Signal::TERM);
+    first.wait_for_success().unwrap();
+    second.kill().unwrap();
 
     // The same ports serve a new cluster that starts from a list. One command also replaces a lost folder.
-    let folder = tempfile::tempdir().unwrap();
-    let list = [0, 1, 2].map(|n| format!("127.0.0.1:{}", port + n));
-    let flag = format!("--cluster-start={}", list.join(","));
-    let start = &|n: u16| Node::start_with(port + n, folder.path(), Some(flag.clone()));
-    let [first, second, third] = std::thread::scope(|scope| {
-        let starts = [0, 1, 2].map(|n| scope.spawn(move || start(n)));
-        starts.map(|start| start.join().unwrap())
+    let list = [&first, &second, &third].map(|node| node.address.clone());
+    std::thread::scope(|scope| {
+        for node in [&mut *first, second, third] {
+            std::fs::remove_dir_all(&node.data).unwrap();
+            node.args([format!("--cluster-start={}", list.join(","))]);
+            scope.spawn(|| start(node));
+        }
     });
-    first.put("e", "5");
-    drop(first);
-    std::fs::remove_dir_all(folder.path().join(port.to_string())).unwrap();
-    let first = start(0);
-    assert_eq!(first.get("e"), (200, "5".into()));
-    second.wait_for_members(|members| members.contains("node 4 ") && !members.contains("node 1 "));
+    put(first, "e", "5");
+    first.kill().unwrap();
+    std::fs::remove_dir_all(&first.data).unwrap();
+    start(first);
+    assert_eq!(get(first, "e"), (200, "5".into()));
+    wait_for_members(second, |members| {
+        members.contains("node 4 ") && !members.contains("node 1 ")
+    });
 
     // With a list, the exit code tells a supervisor that the node was removed, also after a restart.
-    second.wait_for_members(one_may_fail);
-    second.exchange("DELETE /v1/members/3?force=true", &[], "");
-    assert_eq!(third.process.wait(TIMEOUT).unwrap().code(), Some(3));
-    let mut restart = command(KV);
-    restart.args(["--http", "127.0.0.1:0", "--at", &list[2], &flag, "--data"]);
-    restart.arg(folder.path().join((port + 2).to_string()));
-    let ended = processes::run("kv", restart, TIMEOUT).unwrap();
-    assert_eq!(ended.status.code(), Some(3), "{}", ended.stderr);
+    wait_for_members(second, one_may_fail);
+    exchange(second, "DELETE /v1/members/3?force=true", &[], "");
+    assert_eq!(third.wait_for_exit().unwrap().code(), Some(3));
+    let status = third.start().unwrap().wait_for_exit().unwrap();
+    assert_eq!(status.code(), Some(3), "{}", third.log());
 }
 
 #[test]
@@ -185,11 +150,8 @@ fn own_routes_and_those_of_raft_http_share_the_store_and_the_tokens() {
     let tokens = folder.path().join("tokens");
     test_support::write_private(&tokens, "read token-of-a-reader\nwrite token-of-a-writer");
     let flag = format!("--http-tokens={}", tokens.display());
-    let node = Node::start_with(
-        test_support::free_ports(1).unwrap()[0],
-        folder.path(),
-        Some(flag),
-    );
+    let cluster = start_alone(&[&flag]);
+    let node = &cluster[0];
 
     let longest = "x".repeat(256 << 10);
     let too_long = format!("{longest}x");
@@ -229,7 +191,8 @@ fn own_routes_and_those_of_raft_http_share_the_store_and_the_tokens() {
     ] {
         let token = format!("authorization: Bearer token-of-a-{user}");
         let headers = ["host: kv", "content-type: application/json", &token];
-        let response = http::send(node.http, &format!("{method} {path}"), &headers, body).unwrap();
+        let response =
+            http::send(node.http_port, &format!("{method} {path}"), &headers, body).unwrap();
 
         let has_status = response.status == status;
         let response = response.head.clone() + &response.text().unwrap();
@@ -242,26 +205,22 @@ fn own_routes_and_those_of_raft_http_share_the_store_and_the_tokens() {
 
 #[test]
 fn a_node_that_waits_for_its_cluster_is_live_and_obeys_signals() {
-    let folder = tempfile::tempdir().unwrap();
-    let ports = test_support::free_ports(3).unwrap();
-    let [http, at, absent] = [0, 1, 2].map(|n| format!("127.0.0.1:{}", ports[n]));
-    let mut command = command(KV);
-    command
-        .args(["--http", &http, "--at", &at, "--data"])
-        .arg(folder.path());
-    command.env("RAFT_CLUSTER_START", format!("{at},{absent}"));
-    let process = Process::start("kv", command, Capture::in_memory().ok()).unwrap();
-    wait_for(TIMEOUT, || http::connect(ports[1]).ok()).unwrap();
-    let node = Node {
-        process,
-        http: ports[0],
-    };
-    node.reload();
-    assert_eq!(node.request("GET", "/livez", ""), (200, "live".into()));
-    assert_eq!(node.request("GET", "/readyz", "").0, 503);
-    assert_eq!(node.get("a").0, 503);
-    node.process.signal(Signal::TERM);
-    node.wait_for_success();
+    let mut cluster = Cluster::new(KV, 2).unwrap().with_http();
+    let list = format!(
+        "RAFT_CLUSTER_START={},{}",
+        cluster[0].address, cluster[1].address
+    );
+    cluster[0]
+        .remove_flag("--cluster-start")
+        .wrap(["env", &list]);
+    let node = &*cluster[0].start().unwrap();
+    node.wait_for("its port", || TcpStream::connect(&node.address).ok())
+        .unwrap();
+    reload(node);
+    assert_eq!(request(node, "GET", "/livez", ""), (200, "live".into()));
+    assert_eq!(request(node, "GET", "/readyz", "").0, 503);
+    assert_eq!(get(node, "a").0, 503);
+    node.stop().unwrap();
 }
 
 #[test]
@@ -287,58 +246,61 @@ fn wrong_arguments_are_reported_with_their_flag() {
 
 #[test]
 fn writes_with_unknown_fields_or_parameters_are_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = Node::alone(folder.path());
-    node.put("a", "1");
-    let put = r#"{"Put": {"key": "a", "value": "2", "if_absent": true}}"#;
+    let cluster = start_alone(&[]);
+    let node = &cluster[0];
+    put(node, "a", "1");
+    let insert = r#"{"Put": {"key": "a", "value": "2", "if_absent": true}}"#;
     let delete = r#"{"Delete": {"key": "a", "if_absent": true}}"#;
-    let batch = format!(r#"{{"commands": [{{"command": {put}}}]}}"#);
-    for (route, json) in [("commands", put), ("commands", delete), ("batches", &batch)] {
-        let response = node.post(route, json);
+    let batch = format!(r#"{{"commands": [{{"command": {insert}}}]}}"#);
+    for (route, json) in [
+        ("commands", insert),
+        ("commands", delete),
+        ("batches", &batch),
+    ] {
+        let response = post(node, route, json);
         assert!(response.contains(r#""status":400"#), "{response}");
         assert!(response.contains("unknown field `if_absent`"), "{response}");
     }
     for (method, path) in [("PUT", "/kv/a"), ("DELETE", "/kv/a"), ("POST", "/leave")] {
-        let (status, body) = node.request(method, &format!("{path}?if_absent"), "2");
+        let (status, body) = request(node, method, &format!("{path}?if_absent"), "2");
         assert!(
             status == 400 && body.contains("`if_absent`"),
             "{status} {body}"
         );
     }
-    assert_eq!(node.get("a"), (200, "1".into()));
+    assert_eq!(get(node, "a"), (200, "1".into()));
 
     // The log can have commands of a newer version.
     let newer = serde_json::json!({"Put": {"key": "a", "value": "3", "new": true}});
     let bytes = rmp_serde::to_vec(&newer).unwrap();
-    node.exchange(
+    exchange(
+        node,
         "POST /v1/commands",
         &["content-type: application/octet-stream"],
         bytes,
     );
-    wait_for(TIMEOUT, || (node.get("a").1 == "3").then_some(())).unwrap();
-    let (_, log) = node.exchange("GET /v1/log", &[], "");
+    wait_for(TIMEOUT, || (get(node, "a").1 == "3").then_some(())).unwrap();
+    let (_, log) = exchange(node, "GET /v1/log", &[], "");
     assert!(log.contains(r#"{"Put":{"key":"a","value":"3"}}"#), "{log}");
 }
 
 #[test]
 fn a_node_without_a_majority_answers_only_stale_reads() {
-    let folder = tempfile::tempdir().unwrap();
-    let ports = test_support::free_ports(2).unwrap();
-    let first = Node::start(ports[0], folder.path(), None);
+    let mut cluster = new_cluster(2);
+    let [first, second] = cluster.nodes.as_mut_array().unwrap();
+    start(first);
     // The reads that fail wait for this timeout.
-    let timeout = "--propose-timeout=10s".to_owned();
-    let join = format!("--cluster-start=join=127.0.0.1:{}", ports[0]);
-    let second = Node::start_with(ports[1], folder.path(), [join, timeout]);
-    first.put("a", "1");
-    wait_until("the value", || second.get("a").0 == 200);
-    drop(first);
+    start(second.args(["--propose-timeout=10s"]));
+    put(first, "a", "1");
+    wait_until("the value", || get(second, "a").0 == 200);
+    first.kill().unwrap();
     let stale = ["", "=", "=True", "=1"].map(|value| (value, 200));
     let others = [("=false", 503), ("=0", 503), ("=False", 503)];
     std::thread::scope(|scope| {
         for (value, status) in stale.into_iter().chain(others) {
-            let node = &second;
+            let node = &*second;
             let path = format!("/kv/a?stale{value}");
-            scope.spawn(move || assert_eq!(node.request("GET", &path, "").0, status, "{path}"));
+            scope.spawn(move || assert_eq!(request(node, "GET", &path, "").0, status, "{path}"));
         }
     });
 }
@@ -347,10 +309,11 @@ fn a_node_without_a_majority_answers_only_stale_reads() {
 fn concurrent_reads_share_a_large_value() {
     // With more reads, the answers would exceed the server's memory limit, and some reads would get 503.
     const READS: usize = 40;
-    let folder = tempfile::tempdir().unwrap();
-    let node = Node::alone(folder.path());
+    let cluster = start_alone(&[]);
+    let node = &cluster[0];
     let value = "x".repeat(1_000_000);
-    node.post(
+    post(
+        node,
         "commands",
         &format!(r#"{{"Put": {{"key": "a", "value": "{value}"}}}}"#),
     );
@@ -358,20 +321,20 @@ fn concurrent_reads_share_a_large_value() {
     // Only Linux has this file.
     let peak_kib = || -> Option<usize> {
         let status =
-            std::fs::read_to_string(format!("/proc/{}/status", node.process.pid())).ok()?;
+            std::fs::read_to_string(format!("/proc/{}/status", node.process().pid())).ok()?;
         let (_, rest) = status.split_once("VmHWM:").unwrap();
         Some(rest.split_whitespace().next().unwrap().parse().unwrap())
     };
     let before = peak_kib();
 
     // The paused node finds all requests at once.
-    node.process.signal(Signal::STOP);
+    node.process().signal(Signal::STOP);
     let streams = [(); READS].map(|()| {
-        let stream = http::connect(node.http).unwrap();
+        let stream = http::connect(node.http_port).unwrap();
         http::write_request(&stream, "GET /kv/a", &["connection: close"], "").unwrap();
         stream
     });
-    node.process.signal(Signal::CONT);
+    node.process().signal(Signal::CONT);
 
     // The server closes a connection whose response is not read, so all are read at the same time.
     let readers = streams.map(|stream| std::thread::spawn(|| std::io::read_to_string(stream)));
@@ -396,22 +359,18 @@ fn sighup_keeps_the_node_running_with_the_new_tokens() {
     let tokens = folder.path().join("tokens");
     test_support::write_private(&tokens, "read token-of-reader-1");
     let flag = format!("--http-tokens={}", tokens.display());
-    let node = Node::start_with(
-        test_support::free_ports(1).unwrap()[0],
-        folder.path(),
-        Some(flag),
-    );
+    let cluster = start_alone(&[&flag]);
+    let node = &cluster[0];
     let is_accepted = |reader: u8| {
         let token = format!("authorization: Bearer token-of-reader-{reader}");
-        node.exchange("GET /members", &["host: kv", &token], "").0 == 200
+        exchange(node, "GET /members", &["host: kv", &token], "").0 == 200
     };
     for reader in [2, 3] {
         std::fs::write(&tokens, format!("read token-of-reader-{reader}")).unwrap();
-        node.reload();
+        reload(node);
         assert!(is_accepted(reader) && !is_accepted(reader - 1));
     }
-    node.process.signal(Signal::TERM);
-    node.wait_for_success();
+    node.stop().unwrap();
 }
 
 #[test]
@@ -441,8 +400,8 @@ fn no_route_is_open_to_other_hosts_without_credentials() {
 
 #[test]
 fn every_route_refuses_a_foreign_host_name() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = Node::alone(folder.path());
+    let cluster = start_alone(&[]);
+    let node = &cluster[0];
 
     for line in [
         "PUT /kv/a",
@@ -451,21 +410,19 @@ fn every_route_refuses_a_foreign_host_name() {
         "GET /metrics",
         "POST /leave",
     ] {
-        let (_, body) = node.exchange(line, &["host: foreign.example"], "");
+        let (_, body) = exchange(node, line, &["host: foreign.example"], "");
         assert!(body.contains("--http-host"), "{line}: {body}");
     }
-    assert_eq!(node.get("a").0, 404);
+    assert_eq!(get(node, "a").0, 404);
 }
 
 #[test]
 fn lists_of_hosts_and_origins_can_have_spaces() {
-    let folder = tempfile::tempdir().unwrap();
-    let port = test_support::free_ports(1).unwrap()[0];
-    let flags = ["--http-host=a, b", "--http-origin=https://c, https://d"];
-    let node = Node::start_with(port, folder.path(), flags.map(str::to_owned));
+    let cluster = start_alone(&["--http-host=a, b", "--http-origin=https://c, https://d"]);
+    let node = &cluster[0];
 
     for header in ["host: b", "origin: https://d"] {
-        let (status, body) = node.exchange("GET /v1/node", &[header], "");
+        let (status, body) = exchange(node, "GET /v1/node", &[header], "");
         assert_eq!(status, 200, "{body}");
     }
 }

@@ -47,12 +47,3 @@ mod shared_state_source;
 #[allow(dead_code)]
 #[path = "../src/bin/store.rs"]
 mod store_source;
-
-/// Returns the command for a node on which a busy machine neither fails a call nor changes the leader.
-fn patient_command(program: &str) -> std::process::Command {
-    let mut command = processes::command(program);
-    command.env("RAFT_ELECTION_TIMEOUT_MIN", "3s");
-    command.env("RAFT_ELECTION_TIMEOUT_MAX", "4s");
-    command.env("RAFT_PROPOSE_TIMEOUT", "60s");
-    command
-}

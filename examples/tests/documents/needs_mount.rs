@@ -3,74 +3,48 @@
 use std::fs;
 use std::io::Write as _;
 use std::path::Path;
-use std::process::Command;
 
-use processes::command;
+use processes::{Node, command};
 use raft_actor::rocksdb;
 use serde_json::json;
-use test_support::wait_for;
 
-use super::{DOCUMENTS, Node, TIMEOUT};
-use crate::patient_command;
+use super::{DOCUMENTS, new_cluster, post, put, request};
 
-fn on_own_disk(program: &str, port: u16, setup: &str) -> Command {
-    let mount = format!("mkdir {port} && mount -t tmpfs -o size=1G tmpfs {port}");
-    let script = format!(r#"{mount} && {setup} && exec "$0" "$@""#);
-    let mut command = patient_command("unshare");
-    command.args(["--mount", "sh", "-c", &script, program]);
-    command
+/// Starts a node on a disk of `mib` MiB that only its process sees.
+fn start_on_own_disk<'a>(node: &'a mut Node, mib: u64, flags: &[&str]) -> &'a Node {
+    let data = node.data.display().to_string();
+    let script = format!(r#"mkdir "$0" && mount -t tmpfs -o size={mib}M tmpfs "$0" && exec "$@""#);
+    node.args(flags)
+        .wrap(["unshare", "--mount", "sh", "-c", &script, &data])
+        .start()
+        .unwrap()
 }
 
-impl Node {
-    /// Starts a node on a disk of 1 GiB that only its process sees. The shell command `setup` runs first.
-    fn start_on_own_disk(
-        folder: &Path,
-        port: u16,
-        start: &str,
-        setup: &str,
-        flags: &[&str],
-    ) -> Self {
-        let mut command = on_own_disk(DOCUMENTS, port, setup);
-        command.args(flags);
-        Self::start_command(command, folder, port, start)
-    }
+/// Changes the size of the node's own disk, so that `mib` MiB are free.
+fn set_free_space(node: &Node, mib: u64) {
+    let used = r#"$(df --output=used -k "$0" | tail -n 1)"#;
+    let script = format!(r#"mount -o remount,size=$(({used} + {mib} * 1024))k "$0""#);
+    let mut command = command("nsenter");
+    command
+        .args(["--mount", "--target", &node.process().pid().to_string()])
+        .args(["sh", "-c", &script])
+        .arg(&node.data);
+    assert!(command.status().unwrap().success());
+}
 
-    /// Changes the size of the node's own disk, so that `mib` MiB are free.
-    fn set_free_space(&self, port: u16, mib: u64) {
-        let used = format!("$(df --output=used -k {port} | tail -n 1)");
-        let script = format!("mount -o remount,size=$(({used} + {mib} * 1024))k {port}");
-        let mut command = command("nsenter");
-        command.args([
-            "--mount",
-            "--wd",
-            "--target",
-            &self.process.pid().to_string(),
-        ]);
-        assert!(
-            command
-                .args(["sh", "-c", &script])
-                .status()
-                .unwrap()
-                .success()
-        );
-    }
+/// Waits until the page at `path` contains `text`, and returns the page.
+#[track_caller]
+fn expect(node: &Node, path: &str, text: &str) -> String {
+    let get = || request(node, &format!("GET {path}"), "");
+    let page = node.wait_for(text, || get().filter(|page| page.contains(text)));
+    page.unwrap_or_else(|error| panic!("{error}\n{:?}", get()))
+}
 
-    /// Waits until the page at `path` contains `text`, and returns the page.
-    #[track_caller]
-    fn expect(&self, path: &str, text: &str) -> String {
-        let get = || self.request(&format!("GET {path}"), "");
-        let Some(page) = wait_for(TIMEOUT, || get().filter(|page| page.contains(text))) else {
-            panic!("{:?}\n{}", get(), self.process.error_with_log(text));
-        };
-        page
-    }
-
-    fn gauge(&self, name: &str) -> f64 {
-        let series = format!("\n{name}{{");
-        let page = self.expect("/metrics", &series);
-        let rest = page.split_once(&series).unwrap().1;
-        rest.split_whitespace().nth(1).unwrap().parse().unwrap()
-    }
+fn gauge(node: &Node, name: &str) -> f64 {
+    let series = format!("\n{name}{{");
+    let page = expect(node, "/metrics", &series);
+    let rest = page.split_once(&series).unwrap().1;
+    rest.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
 /// Writes a database of 32 MiB to the folder `first`.
@@ -94,17 +68,20 @@ const FIRST_STATE: [&str; 2] = ["--first-state=first", "--store=segments"];
 #[test]
 #[ignore = "needs root on Linux, to mount"]
 fn a_snapshot_needs_little_more_than_the_database_and_the_node_warns_first() {
-    let folder = tempfile::tempdir().unwrap();
-    let port = test_support::free_ports(1).unwrap()[0];
-    write_first_database(folder.path());
-    let node = Node::start_on_own_disk(folder.path(), port, "lead", "true", &FIRST_STATE);
-    assert_eq!(node.put("sky", "blue", None)["response"], 1);
-    let take_snapshot = || node.post("node/snapshot", &json!({})).to_string();
+    let mut cluster = new_cluster(DOCUMENTS, 1);
+    write_first_database(&cluster.folder);
+    let node = start_on_own_disk(&mut cluster[0], 1024, &FIRST_STATE);
+    assert_eq!(put(node, "sky", "blue", None)["response"], 1);
+    let take_snapshot = || post(node, "node/snapshot", &json!({})).to_string();
 
-    node.set_free_space(port, 5);
-    node.expect("/v1/node", "too little disk space for a snapshot");
-    node.expect("/v1/cluster", "Node 1 lacks disk space for a snapshot");
-    assert!(node.gauge("raft_disk_free_bytes") < node.gauge("raft_snapshot_space_bytes"));
+    set_free_space(node, 5);
+    expect(node, "/v1/node", "too little disk space for a snapshot");
+    expect(
+        node,
+        "/v1/cluster",
+        "Node 1 lacks disk space for a snapshot",
+    );
+    assert!(gauge(node, "raft_disk_free_bytes") < gauge(node, "raft_snapshot_space_bytes"));
     let refusal = take_snapshot();
     assert!(
         refusal.contains("needs 45 MiB of free disk space"),
@@ -112,122 +89,105 @@ fn a_snapshot_needs_little_more_than_the_database_and_the_node_warns_first() {
     );
 
     // The first state is still there as a snapshot, so only the difference of 12 MiB counts for the warning.
-    node.set_free_space(port, 14);
-    node.expect("/v1/node", "will soon have too little disk space");
-    node.expect("/v1/cluster", r#""missing_disk_bytes":null"#);
+    set_free_space(node, 14);
+    expect(node, "/v1/node", "will soon have too little disk space");
+    expect(node, "/v1/cluster", r#""missing_disk_bytes":null"#);
 
-    node.set_free_space(port, 55);
+    set_free_space(node, 55);
     let taken = take_snapshot();
     assert!(!taken.contains("status"), "{taken}");
-    node.expect("/v1/node", r#""warnings":[]"#);
+    expect(node, "/v1/node", r#""warnings":[]"#);
 }
 
 #[test]
 #[ignore = "needs root on Linux, to mount"]
 fn a_snapshot_that_cannot_fit_is_refused_until_there_is_space() {
-    let folder = tempfile::tempdir().unwrap();
-    let ports = test_support::free_ports(2).unwrap();
-    write_first_database(folder.path());
-    let leader = Node::start_on_own_disk(folder.path(), ports[0], "lead", "true", &FIRST_STATE);
-    assert_eq!(leader.put("sky", "blue", None)["response"], 1);
+    let mut cluster = new_cluster(DOCUMENTS, 2);
+    write_first_database(&cluster.folder);
+    let [leader, node] = cluster.nodes.as_mut_array().unwrap();
+    let leader = start_on_own_disk(leader, 1024, &FIRST_STATE);
+    assert_eq!(put(leader, "sky", "blue", None)["response"], 1);
     // The snapshot would fit, but the database that is built from it would not.
-    let shrink = format!("mount -o remount,size=60M {}", ports[1]);
-    let join = format!("join=127.0.0.1:{}", ports[0]);
-    let node = Node::start_on_own_disk(folder.path(), ports[1], &join, &shrink, &FIRST_STATE[1..]);
-    node.expect(
+    let node = start_on_own_disk(node, 60, &FIRST_STATE[1..]);
+    expect(
+        node,
         "/v1/node",
         "refuses the leader's snapshot, which needs 80 MiB",
     );
-    leader.expect("/v1/cluster", "Node 2 lacks disk space for a snapshot");
-    assert!(node.gauge("raft_disk_free_bytes") < node.gauge("raft_snapshot_space_bytes"));
-    assert!(!node.process.read_log().contains("receiving a snapshot"));
+    expect(
+        leader,
+        "/v1/cluster",
+        "Node 2 lacks disk space for a snapshot",
+    );
+    assert!(gauge(node, "raft_disk_free_bytes") < gauge(node, "raft_snapshot_space_bytes"));
+    assert!(!node.log().contains("receiving a snapshot"));
 
-    node.set_free_space(ports[1], 100);
-    node.expect("/metrics", r#"event="received"} 1"#);
+    set_free_space(node, 100);
+    expect(node, "/metrics", r#"event="received"} 1"#);
     assert_eq!(
-        node.post("queries", &json!({"Get": {"id": "sky"}}))["value"]["revision"],
+        post(node, "queries", &json!({"Get": {"id": "sky"}}))["value"]["revision"],
         1
     );
-    node.expect("/v1/node", r#""warnings":[]"#);
+    expect(node, "/v1/node", r#""warnings":[]"#);
 }
 
-fn reserve_path(node: &Node, port: u16) -> String {
-    format!("/proc/{}/cwd/{port}/reserve", node.process.pid())
+fn reserve_path(node: &Node) -> String {
+    let pid = node.process().pid();
+    format!("/proc/{pid}/root{}/reserve", node.data.display())
 }
 
 #[track_caller]
-fn wait_for_reserve(node: &Node, port: u16, mib: u64) {
-    let path = reserve_path(node, port);
-    let found = wait_for(TIMEOUT, || {
-        fs::metadata(&path).ok().filter(|it| it.len() >= mib << 20)
-    });
-    assert!(
-        found.is_some(),
-        "{}",
-        node.process.error_with_log("lacks its reserve")
-    );
+fn wait_for_reserve(node: &Node, mib: u64) {
+    let has_reserve = || fs::metadata(reserve_path(node)).is_ok_and(|it| it.len() >= mib << 20);
+    node.wait_until("its reserve", has_reserve).unwrap();
 }
 
 #[test]
 #[ignore = "needs root on Linux, to mount"]
 fn a_state_in_memory_uses_the_reserve_but_the_log_does_not() {
-    let folder = tempfile::tempdir().unwrap();
-    let port = test_support::free_ports(1).unwrap()[0];
-    write_first_database(folder.path());
-    let mut kv = on_own_disk(
-        env!("CARGO_BIN_EXE_kv"),
-        port,
-        &format!("mount -o remount,size=120M {port}"),
-    );
-    kv.args(["--store=segments", "--snapshot-margin-bytes=1GiB"]);
-    let node = Node::start_command(kv, folder.path(), port, "lead");
-    node.expect("/readyz", "ready\n");
-    wait_for_reserve(&node, port, 18);
+    let mut cluster = new_cluster(env!("CARGO_BIN_EXE_kv"), 1);
+    let flags = ["--store=segments", "--snapshot-margin-bytes=1GiB"];
+    let node = start_on_own_disk(&mut cluster[0], 120, &flags);
+    expect(node, "/readyz", "ready\n");
+    wait_for_reserve(node, 18);
     for _ in 0..880 {
-        node.request("PUT /kv/key", &"x".repeat(100_000));
+        request(node, "PUT /kv/key", &"x".repeat(100_000));
     }
-    assert!(
-        node.expect("/v1/node", "LogFillsDisk")
-            .contains("MarginTooLarge")
-    );
-    node.set_free_space(port, 0);
-    let taken = node.post("node/snapshot", &json!({})).to_string();
+    assert!(expect(node, "/v1/node", "LogFillsDisk").contains("MarginTooLarge"));
+    set_free_space(node, 0);
+    let taken = post(node, "node/snapshot", &json!({})).to_string();
     assert!(!taken.contains("status"), "{taken}");
-    wait_for_reserve(&node, port, 13);
+    wait_for_reserve(node, 13);
 }
 
 #[test]
 #[ignore = "needs root on Linux, to mount"]
 fn the_reserve_gives_way_to_a_snapshot_and_returns() {
-    let folder = tempfile::tempdir().unwrap();
-    let ports = test_support::free_ports(2).unwrap();
-    write_first_database(folder.path());
+    let mut cluster = new_cluster(DOCUMENTS, 2);
+    write_first_database(&cluster.folder);
+    let [leader, node] = cluster.nodes.as_mut_array().unwrap();
     let flags = [
         FIRST_STATE[0],
         FIRST_STATE[1],
         "--snapshot-margin-bytes=1GiB",
     ];
-    let leader = Node::start_on_own_disk(folder.path(), ports[0], "lead", "true", &flags);
-    assert_eq!(leader.put("sky", "blue", None)["response"], 1);
-    wait_for_reserve(&leader, ports[0], 128);
-    leader.set_free_space(ports[0], 10);
-    let taken = leader.post("node/snapshot", &json!({})).to_string();
+    let leader = start_on_own_disk(leader, 1024, &flags);
+    assert_eq!(put(leader, "sky", "blue", None)["response"], 1);
+    wait_for_reserve(leader, 128);
+    set_free_space(leader, 10);
+    let taken = post(leader, "node/snapshot", &json!({})).to_string();
     assert!(!taken.contains("status"), "{taken}");
-    wait_for_reserve(&leader, ports[0], 10);
+    wait_for_reserve(leader, 10);
 
     // The disk is too small at first, so the reserve exists before an offer fits.
-    let shrink = format!("mount -o remount,size=60M {}", ports[1]);
-    let join = format!("join=127.0.0.1:{}", ports[0]);
-    let node = Node::start_on_own_disk(folder.path(), ports[1], &join, &shrink, &flags[1..]);
-    wait_for_reserve(&node, ports[1], 9);
+    let node = start_on_own_disk(node, 60, &flags[1..]);
+    wait_for_reserve(node, 9);
     // The snapshot and its database take 64 MiB. A larger reserve lets the offer fit with less free space.
-    let reserve = fs::File::options()
-        .append(true)
-        .open(reserve_path(&node, ports[1]));
+    let reserve = fs::File::options().append(true).open(reserve_path(node));
     reserve.unwrap().write_all(&vec![0; 19 << 20]).unwrap();
-    node.set_free_space(ports[1], 57);
-    let sky = node.post("queries", &json!({"Get": {"id": "sky"}}));
+    set_free_space(node, 57);
+    let sky = post(node, "queries", &json!({"Get": {"id": "sky"}}));
     assert_eq!(sky["value"]["revision"], 1, "{sky}");
-    node.set_free_space(ports[1], 120);
-    wait_for_reserve(&node, ports[1], 20);
+    set_free_space(node, 120);
+    wait_for_reserve(node, 20);
 }

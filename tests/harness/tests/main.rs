@@ -17,7 +17,6 @@
 )]
 
 mod clusters;
-mod concurrency;
 mod copies;
 mod dialing;
 mod guard;
@@ -43,7 +42,6 @@ fn demo_chat_path() -> PathBuf {
 
 /// Creates a cluster of `count` nodes without starting them. A busy machine causes no election in it.
 fn new_cluster(name: &str, count: usize) -> Cluster {
-    concurrency::wait_for_turn();
     let mut cluster = Cluster::temporary(&demo_chat_path(), name, count).unwrap();
     cluster.use_patient_flags();
     cluster

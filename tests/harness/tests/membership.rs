@@ -4,11 +4,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
 
-use harness::chat::cluster::PATIENT_FLAGS;
 use harness::chat::node::{Node, NodeArgs, run_until_exit};
 use harness::chat::output::Members;
 use harness::programs;
-use processes::Signal;
+use processes::{Signal, patient_flags};
 use test_support::free_ports;
 use test_support::wait_for;
 
@@ -23,7 +22,6 @@ struct NodeLocations {
 
 impl NodeLocations {
     fn new(name: &str, count: usize) -> Self {
-        crate::concurrency::wait_for_turn();
         let name = format!("{name}-{}", std::process::id());
         let folder = programs::cargo_target_dir().join("harness").join(name);
         std::fs::create_dir_all(&folder).unwrap();
@@ -46,7 +44,7 @@ impl NodeLocations {
             peers: String::new(),
             address_and_join_list: Some((self.address(slot), members)),
             data_folder: self.folder.join(slot.to_string()),
-            extra_args: PATIENT_FLAGS.map(str::to_owned).into(),
+            extra_args: patient_flags().into(),
             log_path: self.folder.join(format!("{slot}.log")),
         }
     }

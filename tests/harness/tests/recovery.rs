@@ -5,14 +5,12 @@ use std::path::Path;
 
 use harness::chat::cluster::Cluster;
 
-use crate::{TIMEOUT, assert_all_deliver, delivered_texts, demo_chat_path, start_cluster};
+use crate::{TIMEOUT, assert_all_deliver, delivered_texts, start_cluster};
 
-/// Runs the `raftctl` binary that is next to the `demo-chat` binary. Returns its exit code and its combined output.
+/// Returns the exit code of raftctl and its combined output.
 pub(crate) fn run_raftctl(args: &[&str]) -> (Option<i32>, String) {
-    let mut raftctl = processes::command(demo_chat_path().with_file_name("raftctl"));
-    raftctl.args(args);
-    let output = processes::run("raftctl", raftctl, TIMEOUT).unwrap();
-    (output.status.code(), output.stdout + &output.stderr)
+    let output = processes::run_raftctl(processes::raftctl(args)).unwrap();
+    (output.status.code(), output.text())
 }
 
 fn run_raftctl_recover(folder: &Path, voters: &str) -> String {

@@ -272,6 +272,7 @@ fn the_error_for_a_low_open_file_limit_explains_how_to_raise_it() {
 
 pub(crate) mod needs_setuid {
     use harness::programs::copy_private_libraries;
+    use std::sync::atomic::{AtomicU32, Ordering};
 
     use super::*;
 
@@ -313,14 +314,23 @@ pub(crate) mod needs_setuid {
             run_single_node(&prepare, &self.demo_chat, data)
         }
 
-        /// Returns a command that runs the copy of demo-chat as `user`, in the group with the same id.
-        pub(crate) fn command_as(&self, user: u32) -> Command {
-            let mut command = Command::new("setpriv");
-            command.args([format!("--reuid={user}"), format!("--regid={user}")]);
-            command.args(["--clear-groups", "--pdeathsig=KILL", "env"]);
-            command.arg(format!("LD_PRELOAD={}", self.preload));
-            command.arg(&self.demo_chat);
-            command
+        /// Describes a node that runs the copy of demo-chat as `user`, in the group with the same id.
+        pub(crate) fn node_of(&self, user: u32) -> processes::Node {
+            static COUNT: AtomicU32 = AtomicU32::new(0);
+            let name = format!("node{}", COUNT.fetch_add(1, Ordering::Relaxed));
+            let folder = self.path_for_all("");
+
+            let mut node = processes::Node::new(&self.demo_chat, &folder, &name).unwrap();
+            node.args(["node", "--plain"]).wrap([
+                "setpriv",
+                &format!("--reuid={user}"),
+                &format!("--regid={user}"),
+                "--clear-groups",
+                "--pdeathsig=KILL",
+                "env",
+                &format!("LD_PRELOAD={}", self.preload),
+            ]);
+            node
         }
 
         /// Returns a path in a subfolder in which every user can create files.

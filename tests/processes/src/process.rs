@@ -13,7 +13,7 @@ use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, ExitSta
 use std::sync::{LazyLock, Mutex, MutexGuard};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use test_support::wait_for;
@@ -177,6 +177,20 @@ pub struct ProcessOutput {
     pub stdout: String,
     /// Everything that the process wrote to standard error.
     pub stderr: String,
+}
+
+impl ProcessOutput {
+    /// Returns the standard output, followed by the standard error.
+    #[must_use]
+    pub fn text(&self) -> String {
+        format!("{}{}", self.stdout, self.stderr)
+    }
+
+    /// Returns the standard output if the process has succeeded, and otherwise an error with all that it has printed.
+    pub fn successful(self) -> Result<String> {
+        ensure!(self.status.success(), "{}: {}", self.status, self.text());
+        Ok(self.stdout)
+    }
 }
 
 /// Runs a command that was built with [`command`], and waits for it to exit. Kills it and fails after `timeout`.

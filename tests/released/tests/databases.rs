@@ -5,11 +5,12 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
 
+use processes::Node;
 use serde_json::{Value, json};
+use test_support::http;
 
 use crate::archives::{archives, unpack};
 use crate::folders::check_before_start;
-use crate::running::{Running, http_request};
 use crate::{program, run};
 
 /// The command that restarts the recorded node in `folder`.
@@ -50,12 +51,19 @@ fn documents_opens_its_folder() {
     for archive in archives("documents") {
         let folder = unpack(&archive);
         check_before_start(folder.path(), 1);
-        let documents = Running::start(node("documents", folder.path()).arg("--http=127.0.0.1:0"));
-        let line = documents.line();
-        let http = line.strip_prefix("serving http://").unwrap();
+        let command = node("documents", folder.path());
+        let mut documents = Node::from_command(&command, folder.path(), "documents").unwrap();
+        documents.args(["--http=127.0.0.1:0"]).start().unwrap();
+        let line = documents.next_line().unwrap();
+        assert!(
+            line.starts_with("serving http://") && line.ends_with("/v1/"),
+            "{line}"
+        );
+
         let post = |path: &str, body: Value| {
-            let http = http.strip_suffix("/v1/").unwrap();
-            let (status, answer) = http_request(http, "POST", path, &body.to_string());
+            let port = http::port_in(&line).unwrap();
+            let (status, answer) =
+                http::exchange(port, &format!("POST {path}"), &[], body.to_string()).unwrap();
             assert_eq!(status, 200, "{archive:?}: {answer}");
             serde_json::from_str::<Value>(&answer).unwrap()
         };

@@ -19,7 +19,6 @@ mod folders;
 mod fragments;
 mod manual;
 mod replay;
-mod running;
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _};

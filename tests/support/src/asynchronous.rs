@@ -1,17 +1,20 @@
 //! Waits for a condition in a task of Tokio.
 
 use std::fmt::Display;
+use std::time::Instant;
 
-use crate::wait::{POLL_INTERVAL, TIMEOUT};
+use crate::TIMEOUT;
+use crate::wait::poll_interval;
 
 /// Calls `poll` until it returns a value. Panics after [`TIMEOUT`], even if a call hangs.
 pub async fn wait_for<T>(what: impl Display, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
+    let began = Instant::now();
     let polling = async {
         loop {
             if let Some(found) = poll().await {
                 return found;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(poll_interval(began.elapsed())).await;
         }
     };
     let found = tokio::time::timeout(TIMEOUT, polling).await;

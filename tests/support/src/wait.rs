@@ -4,21 +4,24 @@ use std::fmt::Display;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How long a test waits for something that must happen, even on a busy machine.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
+use crate::TIMEOUT;
+
+/// Returns the pause before the next poll. It grows with the wait, because polls take CPU time from the nodes.
+pub(crate) fn poll_interval(waited: Duration) -> Duration {
+    (waited / 20).clamp(Duration::from_millis(10), Duration::from_millis(100))
+}
 
 /// Calls `poll` until it returns a value. Returns `None` after `timeout`.
 pub fn wait_for<T>(timeout: Duration, mut poll: impl FnMut() -> Option<T>) -> Option<T> {
-    let deadline = Instant::now() + timeout;
+    let began = Instant::now();
     loop {
         // Poll once more after the deadline, because this thread may not have run for a while.
-        let timed_out = Instant::now() > deadline;
+        let timed_out = began.elapsed() > timeout;
         let found = poll();
         if found.is_some() || timed_out {
             return found;
         }
-        thread::sleep(POLL_INTERVAL);
+        thread::sleep(poll_interval(began.elapsed()));
     }
 }
 

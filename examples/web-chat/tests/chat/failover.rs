@@ -8,7 +8,7 @@ use processes::Signal;
 use test_support::wait_until;
 
 use crate::client::Client;
-use crate::cluster::Cluster;
+use crate::cluster::Chat;
 
 const HAND_OVERS: usize = 3;
 /// On a busy machine, a leader can lose its role before the signal arrives. Such a round has no hand-over.
@@ -67,38 +67,38 @@ impl Drop for StopOnDrop<'_> {
 }
 
 /// Stops and restarts the leader. Returns whether the next term began with a hand-over.
-fn restart_leader(cluster: &mut Cluster, traffic: &Traffic, signal: Signal) -> Result<bool> {
+fn restart_leader(chat: &mut Chat, traffic: &Traffic, signal: Signal) -> Result<bool> {
     traffic.wait_for_progress();
-    let (leader, report) = cluster.leader()?;
+    let (leader, report) = chat.leader()?;
     let term = report["node"]["term"].as_u64().context("no term")?;
 
-    let status = cluster.stop(leader, signal)?;
+    let status = chat.stop(leader, signal)?;
     ensure!(
         signal == Signal::KILL || status.success(),
         "after SIGTERM: {status}"
     );
     traffic.wait_for_progress();
 
-    let (_, report) = cluster.leader()?;
+    let (_, report) = chat.leader()?;
     let history = report["history"].as_array().context("no history")?;
     let has_handed_over = history
         .iter()
         .any(|event| event["kind"] == "transfer" && event["term"] == term + 1);
     println!("{signal:?} in term {term}: {status}, hand-over: {has_handed_over}");
 
-    cluster.restart(leader)?;
+    chat.restart(leader)?;
     Ok(has_handed_over)
 }
 
-fn restart_leaders(cluster: &mut Cluster, traffic: &Traffic) -> Result<()> {
+fn restart_leaders(chat: &mut Chat, traffic: &Traffic) -> Result<()> {
     let _stop = StopOnDrop(traffic);
     let mut hand_overs = 0;
 
     for _ in 0..MAX_ROUNDS {
-        if restart_leader(cluster, traffic, Signal::TERM)? {
+        if restart_leader(chat, traffic, Signal::TERM)? {
             hand_overs += 1;
         }
-        restart_leader(cluster, traffic, Signal::KILL)?;
+        restart_leader(chat, traffic, Signal::KILL)?;
 
         if hand_overs == HAND_OVERS {
             return Ok(());
@@ -110,15 +110,15 @@ fn restart_leaders(cluster: &mut Cluster, traffic: &Traffic) -> Result<()> {
 #[test]
 fn every_client_sees_every_acknowledged_line_once_while_leaders_stop() -> Result<()> {
     let flags = "--snapshot-every-entries 100 --snapshot-margin-entries 10 --keep-log 0s";
-    let mut cluster = Cluster::start(3, flags)?;
+    let mut chat = Chat::start(3, flags)?;
     let traffic = &Traffic::default();
 
     let clients: Vec<Client> = thread::scope(|scope| {
         let threads = [0, 1, 2].map(|node| {
-            let ports = cluster.web_ports.clone();
+            let ports = chat.web_ports.clone();
             scope.spawn(move || traffic.run_client(node, ports))
         });
-        restart_leaders(&mut cluster, traffic)?;
+        restart_leaders(&mut chat, traffic)?;
         threads
             .into_iter()
             .map(|thread| thread.join().unwrap())

@@ -7,23 +7,23 @@ use tungstenite::protocol::frame::Frame;
 use tungstenite::protocol::frame::coding::{Data, OpCode};
 
 use crate::client::{Client, Socket, draft};
-use crate::cluster::Cluster;
+use crate::cluster::Chat;
 
 #[test]
 fn one_client_gets_a_name_and_only_that_client_can_use_it() -> Result<()> {
-    let cluster = &Cluster::start(3, "")?;
+    let chat = &Chat::start(3, "")?;
     let keys = ["secret0", "secret1", "secret2"];
 
     let statuses = std::thread::scope(|scope| {
         [0, 1, 2]
-            .map(|node| scope.spawn(move || cluster.claim(node, "ann", keys[node])))
+            .map(|node| scope.spawn(move || chat.claim(node, "ann", keys[node])))
             .map(|thread| thread.join().unwrap().unwrap().status)
     });
     let mut sorted = statuses;
     sorted.sort_unstable();
     assert_eq!(sorted, [204, 422, 422]);
 
-    let mut socket = Socket::open(cluster.web_ports[0], "")?;
+    let mut socket = Socket::open(chat.web_ports[0], "")?;
     for (key, status) in keys.into_iter().zip(statuses) {
         let answer = socket.exchange(draft("ann", key, 1, "hello"))?;
         if status == 204 {
@@ -33,17 +33,17 @@ fn one_client_gets_a_name_and_only_that_client_can_use_it() -> Result<()> {
         }
     }
 
-    let log = http::get(cluster.admin_ports[0], "/v1/log?after=start")?;
+    let log = http::get(chat.cluster[0].http_port, "/v1/log?after=start")?;
     assert!(log.contains("key_hash") && !log.contains("secret"), "{log}");
     Ok(())
 }
 
 #[test]
 fn a_repeated_draft_is_added_once() -> Result<()> {
-    let cluster = Cluster::start(1, "")?;
+    let chat = Chat::start(1, "")?;
 
     for (name, id, number) in [("ann", 7, 1), ("bob", 7, 2), ("ann", 7, 1), ("ann", 8, 3)] {
-        let mut socket = Socket::open(cluster.web_ports[0], "")?;
+        let mut socket = Socket::open(chat.web_ports[0], "")?;
         let answer = socket.exchange(draft(name, "key", id, "hello"))?;
         assert_eq!(answer["number"], number);
     }
@@ -52,11 +52,11 @@ fn a_repeated_draft_is_added_once() -> Result<()> {
 
 #[test]
 fn a_client_that_writes_and_disconnects_loses_no_line() -> Result<()> {
-    let cluster = Cluster::start(1, "")?;
-    let mut reader = Client::new("reader", &cluster.web_ports);
+    let chat = Chat::start(1, "")?;
+    let mut reader = Client::new("reader", &chat.web_ports);
 
     for round in 0..10 {
-        let mut socket = Socket::open(cluster.web_ports[0], "")?;
+        let mut socket = Socket::open(chat.web_ports[0], "")?;
         socket.next_event()?;
         for id in round * 10..(round + 1) * 10 {
             socket.0.write(draft("ann", "key", id, &id.to_string()))?;
@@ -79,20 +79,20 @@ fn a_client_that_writes_and_disconnects_loses_no_line() -> Result<()> {
 
 #[test]
 fn invalid_requests_receive_a_status() -> Result<()> {
-    let cluster = Cluster::start(1, "")?;
+    let chat = Chat::start(1, "")?;
 
     for name in ["", "Ann", "ann ", "<b>", "\u{430}nn", &"a".repeat(21)] {
-        let response = cluster.claim(0, name, "key")?;
+        let response = chat.claim(0, name, "key")?;
         assert_eq!(response.status, 422, "{name}");
         assert!(response.head.contains("application/problem+json"));
         assert_eq!(response.json()?["code"], "refused");
     }
-    assert_eq!(cluster.claim(0, &"a".repeat(20), "key")?.status, 204);
-    assert_eq!(cluster.claim(0, "ann", &"k".repeat(9_000))?.status, 413);
+    assert_eq!(chat.claim(0, &"a".repeat(20), "key")?.status, 204);
+    assert_eq!(chat.claim(0, "ann", &"k".repeat(9_000))?.status, 413);
 
     let headers = ["Content-Type: application/json"];
     for line in ["POST /names", "GET /socket", "GET /socket?after=-1"] {
-        let response = http::send(cluster.web_ports[0], line, &headers, "")?;
+        let response = http::send(chat.web_ports[0], line, &headers, "")?;
         assert_eq!(response.status, 400, "{line}");
     }
     Ok(())
@@ -100,8 +100,8 @@ fn invalid_requests_receive_a_status() -> Result<()> {
 
 #[test]
 fn lines_and_messages_have_limits() -> Result<()> {
-    let cluster = Cluster::start(1, "")?;
-    let port = cluster.web_ports[0];
+    let chat = Chat::start(1, "")?;
+    let port = chat.web_ports[0];
 
     let mut socket = Socket::open(port, "")?;
     for (length, expected) in [(0, "refused"), (501, "refused"), (500, "accepted")] {
@@ -132,8 +132,8 @@ fn lines_and_messages_have_limits() -> Result<()> {
 
 #[test]
 fn the_number_of_sockets_has_a_limit() -> Result<()> {
-    let cluster = Cluster::start(1, "--max-sockets 1")?;
-    let port = cluster.web_ports[0];
+    let chat = Chat::start(1, "--max-sockets 1")?;
+    let port = chat.web_ports[0];
     let first = Socket::open(port, "")?;
 
     let error = Socket::open(port, "").err().unwrap();
@@ -146,9 +146,9 @@ fn the_number_of_sockets_has_a_limit() -> Result<()> {
 
 #[test]
 fn the_page_forbids_turning_text_into_markup() -> Result<()> {
-    let cluster = Cluster::start(1, "")?;
+    let chat = Chat::start(1, "")?;
 
-    let page = http::send(cluster.web_ports[0], "GET /", &[], "")?;
+    let page = http::send(chat.web_ports[0], "GET /", &[], "")?;
     assert!(page.head.contains("require-trusted-types-for 'script'"));
     Ok(())
 }

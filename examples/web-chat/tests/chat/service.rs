@@ -9,29 +9,19 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use processes::{Capture, Process, Signal, lock};
+use processes::{Cluster, Signal, lock};
 use tempfile::TempDir;
-use test_support::{TIMEOUT, free_ports, http, wait_for, wait_until};
+use test_support::{TIMEOUT, free_ports, http, wait_until};
 
 const RECIPE: &str = include_str!("../../../../deploy/compose.yaml");
 const TOKEN: &str = "a-token-that-only-this-test-uses";
 const SECRET: &str = "a-secret-that-only-this-test-uses";
 
-struct Cluster {
-    program: PathBuf,
-    /// The flags that the nodes have in addition to those of the recipe.
-    flags: &'static [&'static str],
-    processes: Vec<Process>,
-    /// What the handler of each node has printed, in all of its processes.
-    outputs: Vec<Capture>,
-    raft_ports: Vec<u16>,
-    http_ports: Vec<u16>,
+struct Service {
+    cluster: Cluster,
     web_ports: Vec<u16>,
-    folder: TempDir,
-}
-
-fn address(port: u16) -> String {
-    format!("127.0.0.1:{port}")
+    /// What the handler of each node has printed in its earlier processes.
+    earlier_outputs: [String; 3],
 }
 
 fn example(name: &str) -> PathBuf {
@@ -98,88 +88,59 @@ fn build_with_state_machine() -> Result<PathBuf> {
     Ok(program)
 }
 
-impl Cluster {
-    fn start() -> Result<Self> {
-        Self::start_program(example("service"), &[])
-    }
-
-    fn start_program(program: PathBuf, flags: &'static [&'static str]) -> Result<Self> {
-        let folder = TempDir::new()?;
-        test_support::write_private(
-            folder.path().join("tokens"),
-            format!("read,write,admin {TOKEN}\n"),
-        );
-        test_support::write_private(folder.path().join("cluster.secret"), SECRET);
-
-        let mut cluster = Self {
-            program,
-            flags,
-            processes: Vec::new(),
-            outputs: Vec::new(),
-            raft_ports: free_ports(3)?,
-            http_ports: free_ports(3)?,
-            web_ports: free_ports(3)?,
-            folder,
-        };
-        cluster.start_all()?;
-        Ok(cluster)
-    }
-
-    fn start_all(&mut self) -> Result<()> {
-        self.outputs = (0..3)
-            .map(|_| Capture::in_memory())
-            .collect::<Result<_>>()?;
-        self.processes = (0..3).map(|node| self.spawn(node)).collect::<Result<_>>()?;
-        self.wait_until_ready();
-        Ok(())
-    }
-
-    /// Replaces the addresses and the paths of a container.
-    fn adapt_flag(&self, flag: &str, node: usize) -> String {
+/// Returns the flags of the recipe, without those that have the addresses and the paths of a container.
+fn recipe_flags() -> Vec<String> {
+    let adapt = |flag: &str| {
         let (name, _) = flag.split_once('=').unwrap_or_default();
         let value = match name {
-            "cluster-start" => [0, 1, 2]
-                .map(|node| address(self.raft_ports[node]))
-                .join(","),
-            "cluster-name" => "posts".to_owned(),
-            "cluster-secret-file" => "cluster.secret".to_owned(),
-            "listen" => address(self.raft_ports[node]),
-            "http" => address(self.http_ports[node]),
-            "data" => node.to_string(),
-            "http-tokens" => "tokens".to_owned(),
-            _ => return format!("--{flag}"),
+            "cluster-start" | "listen" | "http" | "data" => return None,
+            "cluster-name" => "posts",
+            "cluster-secret-file" => "cluster.secret",
+            "http-tokens" => "tokens",
+            _ => return Some(format!("--{flag}")),
         };
-        format!("--{name}={value}")
+        Some(format!("--{name}={value}"))
+    };
+    RECIPE
+        .lines()
+        .filter_map(|line| adapt(line.strip_prefix("    - --")?))
+        .collect()
+}
+
+impl Service {
+    fn start() -> Result<Self> {
+        Self::start_program(&example("service"), &[])
     }
 
-    fn spawn(&self, node: usize) -> Result<Process> {
-        let flags = RECIPE
-            .lines()
-            .filter_map(|line| line.strip_prefix("    - --"));
-
-        let mut command = processes::command(&self.program);
-        command
-            .args(flags.map(|flag| self.adapt_flag(flag, node)))
-            .args(self.flags)
-            .args(["--web", &address(self.web_ports[node])])
-            .env("RAFT_AT", address(self.raft_ports[node]))
-            .current_dir(&self.folder)
-            .stdout(self.outputs[node].stdio()?);
-        Process::start("service", command, Some(Capture::in_memory()?))
-    }
-
-    fn wait_until_ready(&self) {
-        for (process, port) in self.processes.iter().zip(&self.http_ports) {
-            wait_until("readiness", || {
-                assert_eq!(process.exit_status(), None, "{}", process.read_log());
-                http::get(*port, "/readyz").is_ok()
+    /// The nodes have `flags` in addition to those of the recipe.
+    fn start_program(program: &Path, flags: &[&str]) -> Result<Self> {
+        let web_ports = free_ports(3)?;
+        let cluster = Cluster::new(program, 3)?
+            .with_http()
+            .configure(|number, node| {
+                let at = format!("RAFT_AT={}", node.address);
+                let listen = format!("--listen={}", node.address);
+                let web = format!("--web=127.0.0.1:{}", web_ports[number]);
+                node.remove_flag("--at")
+                    .args(recipe_flags())
+                    .args([listen, web])
+                    .wrap(["env", &at]);
             });
-        }
+
+        let tokens = format!("read,write,admin {TOKEN}\n");
+        test_support::write_private(cluster.folder.join("tokens"), tokens);
+        test_support::write_private(cluster.folder.join("cluster.secret"), SECRET);
+        Ok(Self {
+            cluster: cluster.args(flags).start_ready()?,
+            web_ports,
+            earlier_outputs: Default::default(),
+        })
     }
 
-    fn leader(&self) -> Result<usize> {
-        let is_leader = |port: &u16| http::get(*port, "/leader").is_ok();
-        wait_for(TIMEOUT, || self.http_ports.iter().position(is_leader)).context("no leader")
+    fn restart(&mut self, node: usize) -> Result<()> {
+        self.earlier_outputs[node] += &self.cluster[node].output();
+        self.cluster[node].start()?;
+        self.cluster.wait_until_ready()
     }
 
     /// Sends SIGTERM in the middle of a web request, which must still succeed.
@@ -189,46 +150,42 @@ impl Cluster {
         let mut interim = [0; b"HTTP/1.1 100 Continue\r\n\r\n".len()];
         stream.read_exact(&mut interim)?;
 
-        let process = &self.processes[node];
-        process.signal(Signal::TERM);
+        let stopping = &self.cluster[node];
+        stopping.process().signal(Signal::TERM);
         wait_until("the shutdown", || {
             http::connect(self.web_ports[node]).is_err()
         });
-        assert!(http::get(self.http_ports[node], "/readyz").is_err());
+        assert!(http::get(stopping.http_port, "/readyz").is_err());
 
         stream.write_all(b"late")?;
         assert_eq!(http::receive_head(stream, "POST /posts")?.status, 200);
-        assert!(process.wait(TIMEOUT)?.success(), "{}", process.read_log());
-        assert!(!process.read_log().contains("system has stopped"));
+        stopping.wait_for_success()?;
+        assert!(!stopping.log().contains("system has stopped"));
         Ok(())
     }
 
-    /// Restarts a node with an empty folder, and discards what it has printed.
+    /// Restarts a node with an empty folder.
     fn replace_disk(&mut self, node: usize) -> Result<()> {
-        self.processes[node].signal(Signal::KILL);
-        self.processes[node].wait(TIMEOUT)?;
-        fs::remove_dir_all(self.folder.path().join(node.to_string()))?;
-
-        self.outputs[node] = Capture::in_memory()?;
-        self.processes[node] = self.spawn(node)?;
-        Ok(())
+        let node = &mut self.cluster[node];
+        node.kill()?;
+        fs::remove_dir_all(&node.data)?;
+        node.start().map(drop)
     }
 
     fn wait_until_printed(&self, line: &str) {
-        for output in &self.outputs {
-            wait_until(line, || output.text().contains(line));
+        for (node, earlier) in self.cluster.nodes.iter().zip(&self.earlier_outputs) {
+            wait_until(line, || {
+                earlier.contains(line) || node.output().contains(line)
+            });
         }
     }
 
-    fn raftctl(&self, arguments: &[&str]) -> Result<()> {
-        let mut command = processes::command(std::env::var("RAFTCTL").context("RAFTCTL")?);
-        command
-            .args(arguments)
+    fn raftctl(&self, arguments: &[&str]) -> Result<String> {
+        let mut raftctl = processes::raftctl(arguments);
+        raftctl
             .env("RAFTCTL_TOKEN", TOKEN)
-            .current_dir(&self.folder);
-        let output = processes::run("raftctl", command, TIMEOUT)?;
-        ensure!(output.status.success(), "{}", output.stderr);
-        Ok(())
+            .current_dir(&self.cluster.folder);
+        processes::run_raftctl(raftctl)?.successful()
     }
 }
 
@@ -255,9 +212,9 @@ fn send_posts(port: u16, lines: &Weak<Mutex<Vec<String>>>) {
 
 #[test]
 fn no_handler_misses_a_post_while_leaders_are_terminated_and_killed() -> Result<()> {
-    let mut cluster = Cluster::start()?;
+    let mut service = Service::start()?;
     let lines = Arc::default();
-    for &port in &cluster.web_ports {
+    for &port in &service.web_ports {
         let lines = Arc::downgrade(&lines);
         std::thread::spawn(move || send_posts(port, &lines));
     }
@@ -266,21 +223,19 @@ fn no_handler_misses_a_post_while_leaders_are_terminated_and_killed() -> Result<
         let before = lock(&lines).len();
         wait_until("traffic", || lock(&lines).len() > before + 150);
 
-        let leader = cluster.leader()?;
+        let leader = service.cluster.leader()?;
         if signal == Signal::TERM {
-            cluster.terminate_during_request(leader)?;
+            service.terminate_during_request(leader)?;
         } else {
-            cluster.processes[leader].signal(signal);
-            cluster.processes[leader].wait(TIMEOUT)?;
+            service.cluster[leader].kill()?;
         }
-        cluster.processes[leader] = cluster.spawn(leader)?;
-        cluster.wait_until_ready();
+        service.restart(leader)?;
     }
 
     let acknowledged = lock(&lines).clone();
     drop(lines);
     for line in acknowledged {
-        cluster.wait_until_printed(&line);
+        service.wait_until_printed(&line);
     }
     Ok(())
 }
@@ -315,24 +270,25 @@ fn a_taken_port_is_named_and_gives_the_exit_code_2() -> Result<()> {
 #[test]
 #[ignore = "needs the path of raftctl in RAFTCTL"]
 fn raftctl_backs_the_cluster_up_and_restores_it() -> Result<()> {
-    let mut cluster = Cluster::start()?;
+    let mut service = Service::start()?;
     let authorization = format!("Authorization: Bearer {TOKEN}");
     let headers = [&authorization, "Content-Type: application/json"];
-    let port = cluster.http_ports[0];
+    let port = service.cluster[0].http_port;
     http::send(port, "POST /v1/commands", &headers, r#"{"text": "saved"}"#)?.successful()?;
 
-    cluster.raftctl(&["--node", &address(port), "backup", "backup"])?;
-    post(cluster.web_ports[1], "lost")?;
-    cluster.processes.clear();
-    for node in ["0", "1", "2"] {
-        fs::remove_dir_all(cluster.folder.path().join(node))?;
+    service.raftctl(&["--node", &service.cluster[0].url(), "backup", "backup"])?;
+    post(service.web_ports[1], "lost")?;
+    for node in &service.cluster.nodes {
+        node.kill()?;
+        fs::remove_dir_all(&node.data)?;
     }
 
-    cluster.raftctl(&["restore", "backup", "0"])?;
-    cluster.start_all()?;
-    cluster.wait_until_printed(&post(cluster.web_ports[2], "new")?);
+    service.raftctl(&["restore", "backup", "node0"])?;
+    service.cluster.restart()?;
+    service.cluster.wait_until_ready()?;
+    service.wait_until_printed(&post(service.web_ports[2], "new")?);
 
-    let printed = cluster.outputs[2].text();
+    let printed = service.cluster[2].output();
     let texts: Vec<_> = printed.split('"').skip(1).step_by(2).collect();
     assert_eq!(texts, ["saved", "new"]);
     Ok(())
@@ -342,35 +298,34 @@ fn raftctl_backs_the_cluster_up_and_restores_it() -> Result<()> {
 #[ignore = "needs the path of raftctl in RAFTCTL"]
 fn with_a_state_machine_a_new_node_prints_the_posts_of_a_snapshot() -> Result<()> {
     let flags = &["--keep-log=0s", "--snapshot-margin-entries=0"];
-    let mut cluster = Cluster::start_program(build_with_state_machine()?, flags)?;
-    cluster.wait_until_printed(&post(cluster.web_ports[0], "old")?);
-    for port in &cluster.http_ports {
-        cluster.raftctl(&["--node", &address(*port), "snapshot"])?;
+    let mut service = Service::start_program(&build_with_state_machine()?, flags)?;
+    service.wait_until_printed(&post(service.web_ports[0], "old")?);
+    for node in &service.cluster.nodes {
+        service.raftctl(&["--node", &node.url(), "snapshot"])?;
     }
 
-    cluster.replace_disk(2)?;
-    cluster.wait_until_ready();
-    let new = post(cluster.web_ports[2], "new")?;
-    cluster.wait_until_printed(&new);
-    assert_eq!(cluster.outputs[2].text(), format!("earlier \"old\"\n{new}"));
+    service.replace_disk(2)?;
+    service.cluster.wait_until_ready()?;
+    let new = post(service.web_ports[2], "new")?;
+    service.wait_until_printed(&new);
+    assert_eq!(
+        service.cluster[2].output(),
+        format!("earlier \"old\"\n{new}")
+    );
     Ok(())
 }
 
 #[test]
 fn a_new_node_fails_instead_of_skipping_removed_posts() -> Result<()> {
-    let mut cluster = Cluster::start_program(example("service"), &["--retention-entries=1"])?;
+    let mut service = Service::start_program(&example("service"), &["--retention-entries=1"])?;
     for _ in 0..300 {
-        post(cluster.web_ports[0], "old")?;
+        post(service.web_ports[0], "old")?;
     }
 
-    cluster.replace_disk(2)?;
-    let process = &cluster.processes[2];
-    assert!(!process.wait(TIMEOUT)?.success());
-    assert!(
-        process.read_log().contains("posts were removed"),
-        "{}",
-        process.read_log()
-    );
-    assert_eq!(cluster.outputs[2].text(), "");
+    service.replace_disk(2)?;
+    let node = &service.cluster[2];
+    assert!(!node.wait_for_exit()?.success());
+    assert!(node.log().contains("posts were removed"), "{}", node.log());
+    assert_eq!(service.cluster[2].output(), "");
     Ok(())
 }

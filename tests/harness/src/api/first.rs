@@ -5,13 +5,13 @@
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
 
 use anyhow::{Context as _, Result, ensure};
-use processes::{Capture, Process, command};
-use test_support::{free_ports, wait_for};
+use processes::{Node, command};
+use test_support::free_ports;
 
 use crate::report::{Report, create_empty_folder};
 
@@ -24,7 +24,6 @@ const PORT: [&str; 2] = [
     "7000",
     "std::env::args().nth(2).unwrap().parse::<u16>().unwrap()",
 ];
-const TIMEOUT: Duration = Duration::from_secs(120);
 const BUILD_TIMEOUT: Duration = Duration::from_secs(1800);
 
 pub(crate) fn test_readme_example(report: &mut Report) -> Result<()> {
@@ -68,12 +67,9 @@ pub(crate) fn test_readme_example(report: &mut Report) -> Result<()> {
     let rest_output = timed("cargo build")?;
     report_builds(&actix_output, &rest_output, report)?;
 
-    let cargo_run = || {
-        let mut cargo = isolated_command("cargo", &tools);
-        cargo.args(["run", "--"]);
-        cargo
-    };
-    greet_and_restart(&project, cargo_run)?;
+    let mut cargo_run = isolated_command("cargo", &tools);
+    cargo_run.args(["run", "--"]);
+    greet_and_restart(&project, &cargo_run)?;
     report.print_progress("three nodes committed, were killed, and restarted with everything");
     fs::remove_dir_all(&folder).with_context(|| format!("remove {}", folder.display()))
 }
@@ -169,15 +165,17 @@ fn find_code_block(text: &str, fence: &str, word: &str) -> Option<String> {
 /// Tests a build of `raft-actor/examples/first.rs`, with new data folders in `folder`.
 pub(crate) fn test_example(program: &Path, folder: &Path) -> Result<()> {
     create_empty_folder(folder)?;
-    greet_and_restart(folder, || command(program))
+    greet_and_restart(folder, &command(program))
 }
 
 /// Checks that all nodes print their greetings in the same order, also after all nodes were killed.
-fn greet_and_restart(folder: &Path, program: impl Fn() -> Command) -> Result<()> {
+fn greet_and_restart(folder: &Path, program: &Command) -> Result<()> {
     let base = free_ports(NODE_COUNT)?[0] - 1;
     let mut before = Vec::new();
     for round in 1..=2 {
-        for node in &start_cluster(folder, &program, base)? {
+        let start = |id| start_node(folder, program, id, base);
+        let nodes = (1..=NODE_COUNT).map(start).collect::<Result<Vec<_>>>()?;
+        for node in &nodes {
             let order = node.wait_for_lines("hello from", round * NODE_COUNT)?;
             ensure!(order.starts_with(&before), "{order:?}, not {before:?}");
             before = order;
@@ -186,43 +184,10 @@ fn greet_and_restart(folder: &Path, program: impl Fn() -> Command) -> Result<()>
     Ok(())
 }
 
-/// A running program. Dropping it kills the program with SIGKILL.
-struct Node {
-    process: Process,
-    output: Capture,
-}
-
-impl Node {
-    /// Returns the lines of the output that contain `word`, when there are at least `count`.
-    fn wait_for_lines(&self, word: &str, count: usize) -> Result<Vec<String>> {
-        let lines = wait_for(TIMEOUT, || {
-            let text = self.output.text();
-            let lines: Vec<_> = text
-                .lines()
-                .filter(|line| line.contains(word))
-                .map(str::to_owned)
-                .collect();
-            (lines.len() >= count).then_some(lines)
-        });
-        let printed = || format!("printed {:?}", self.output.text());
-        lines.with_context(|| self.process.error_with_log(&printed()))
-    }
-}
-
-fn start_node(folder: &Path, mut command: Command, id: usize, base: u16) -> Result<Node> {
-    let output = Capture::in_memory()?;
-    command
-        .args([id.to_string(), base.to_string()])
-        .current_dir(folder)
-        .stdin(Stdio::null())
-        .stdout(output.stdio()?);
-    let process = Process::start(&format!("node {id}"), command, Some(Capture::in_memory()?))?;
-    Ok(Node { process, output })
-}
-
-fn start_cluster(folder: &Path, program: impl Fn() -> Command, base: u16) -> Result<Vec<Node>> {
-    let start = |id| start_node(folder, program(), id, base);
-    (1..=NODE_COUNT).map(start).collect()
+fn start_node(folder: &Path, program: &Command, id: usize, base: u16) -> Result<Node> {
+    let mut node = Node::from_command(program, folder, &format!("node{id}"))?;
+    node.args([id.to_string(), base.to_string()]).start()?;
+    Ok(node)
 }
 
 #[cfg(test)]

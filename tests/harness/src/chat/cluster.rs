@@ -11,21 +11,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use processes::Signal;
+use processes::{Signal, patient_flags};
 use test_support::{TIMEOUT, free_ports, wait_for};
 
 use crate::chat::node::{Node, NodeArgs, Transcript, Variable};
 use crate::chat::output::Status;
 use crate::programs;
 use crate::report::create_empty_folder;
-
-/// The flags with which a stall of the machine causes no election and no failed proposal. A leader that is killed or
-/// stopped is still replaced at once.
-pub const PATIENT_FLAGS: [&str; 3] = [
-    "--election-timeout-min=2s",
-    "--election-timeout-max=3s",
-    "--propose-timeout=60s",
-];
 
 /// A set of demo-chat nodes, which can be started and stopped individually.
 #[derive(Debug)]
@@ -91,10 +83,10 @@ impl Cluster {
         self.node_variables.insert(id, variables);
     }
 
-    /// Adds [`PATIENT_FLAGS`] to the arguments of all nodes.
+    /// Adds the [`patient_flags`] to the arguments of all nodes.
     pub fn use_patient_flags(&mut self) {
         for args in self.node_args.values_mut() {
-            args.extra_args.extend(PATIENT_FLAGS.map(str::to_owned));
+            args.extra_args.extend(patient_flags());
         }
     }
 

@@ -99,7 +99,7 @@ impl Store {
 
     /// Runs `raftctl` and waits for it to exit.
     pub fn run_raftctl(self, subcommand: &[&str], dirs: &[&Path]) -> Result<ProcessOutput> {
-        let mut command = self.with_file_limit(&[], &test_support::programs_dir().join("raftctl"));
+        let mut command = self.with_file_limit(&[], &processes::raftctl_path());
         command.args(subcommand).args(dirs);
         run("raftctl", command, TIMEOUT)
     }

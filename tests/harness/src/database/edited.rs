@@ -214,7 +214,7 @@ fn check_outcome(replicas: &Replicas, edited: &[Arc<Slot>]) -> Result<()> {
 
 /// Runs `raftctl` for all running nodes. Checks its exit code, and that its output contains `text`.
 fn raftctl(replicas: &Replicas, args: &str, code: i32, text: &str) -> Result<String> {
-    let mut raftctl = command(test_support::programs_dir().join("raftctl"));
+    let mut raftctl = processes::raftctl(&[]);
     raftctl.args(args.split(' '));
     for slot in replicas.running() {
         let log = slot.read_log();
@@ -224,7 +224,7 @@ fn raftctl(replicas: &Replicas, args: &str, code: i32, text: &str) -> Result<Str
             .find_map(|line| line.strip_prefix(SERVES_HTTP));
         raftctl.args(["--node", url.context("a node has no URL")?]);
     }
-    let ended = processes::run("raftctl", raftctl, WAIT_TIMEOUT)?;
+    let ended = processes::run_raftctl(raftctl)?;
     let status = ended.status;
     let output = ended.stdout;
     let errors = ended.stderr;

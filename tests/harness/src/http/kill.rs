@@ -14,11 +14,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
-use processes::{Capture, Process, command};
+use processes::{Capture, Cluster, Process, command};
 use test_support::http::{call, send};
 
 use super::clients::{Record, Role};
-use super::cluster::{Cluster, Program, index_and_text};
+use super::cluster::{Program, index_and_text};
 use super::{eventually, python};
 use crate::programs;
 use crate::random::Random;
@@ -29,6 +29,7 @@ const MAX_ROUNDS_PER_CLUSTER: u64 = 100;
 const ACKS_PER_RESTART: usize = 20;
 
 struct Client {
+    program: Program,
     role: Role,
     journal_path: PathBuf,
     journal: Capture,
@@ -48,9 +49,10 @@ fn argument(value: &impl ValueEnum) -> Option<String> {
 }
 
 impl Client {
-    fn new(role: Role, folder: &Path) -> Result<Self> {
+    fn new(program: Program, role: Role, folder: &Path) -> Result<Self> {
         let journal_path = folder.join(format!("{role:?}.journal"));
         Ok(Self {
+            program,
             role,
             journal: Capture::in_file(&journal_path)?,
             journal_path,
@@ -75,10 +77,10 @@ impl Client {
         };
         client
             .args(argument(&self.role))
-            .args(argument(&cluster.program));
+            .args(argument(&self.program));
         client
             .arg(&self.journal_path)
-            .args(cluster.ports().iter().map(u16::to_string));
+            .args(cluster.http_ports().iter().map(u16::to_string));
         let log = self.journal_path.with_extension("log");
         let name = format!("the client {:?}", self.role);
         self.process = Some(Process::logging_to(&log, &name, client)?);
@@ -150,8 +152,9 @@ pub(super) fn run(report: &mut Report, mut random: Random, without_ids: bool) ->
     let mut without_effect = 0;
     for (number, program) in (1..=clusters).zip([Program::Chat, Program::Kv].into_iter().cycle()) {
         let folder = report.dir().join(format!("cluster{number}"));
-        let mut cluster =
-            Cluster::new(program, &folder, 3, &["--snapshot-every-entries=0"])?.start()?;
+        let mut cluster = program
+            .cluster(&folder, 3, &["--snapshot-every-entries=0"])?
+            .start_ready()?;
 
         let writer = if without_ids {
             Role::WriterWithoutIds
@@ -169,7 +172,7 @@ pub(super) fn run(report: &mut Report, mut random: Random, without_ids: bool) ->
             Role::PythonPages,
         ];
         let mut clients = roles
-            .map(|role| Client::new(role, &folder))
+            .map(|role| Client::new(program, role, &folder))
             .into_iter()
             .collect::<Result<Vec<_>>>()?;
 
@@ -190,7 +193,7 @@ pub(super) fn run(report: &mut Report, mut random: Random, without_ids: bool) ->
             .chunks_mut(1)
             .try_for_each(|client| wait_for_progress(client, 1))?;
 
-        let is_correct = audit(report, &cluster, &mut clients)?;
+        let is_correct = audit(report, program, &cluster, &mut clients)?;
         acks += clients
             .iter()
             .map(|client| client.acknowledged.len())
@@ -228,9 +231,9 @@ fn run_with_compaction(report: &mut Report, random: &mut Random) -> Result<()> {
         "--snapshot-margin-entries=20",
         "--keep-log=0s",
     ];
-    let mut cluster = Cluster::new(Program::Kv, &folder, 3, &flags)?.start()?;
-    let mut writer = [Client::new(Role::PythonWriter, &folder)?];
-    let mut reader = [Client::new(Role::PythonPages, &folder)?];
+    let mut cluster = Program::Kv.cluster(&folder, 3, &flags)?.start_ready()?;
+    let mut writer = [Client::new(Program::Kv, Role::PythonWriter, &folder)?];
+    let mut reader = [Client::new(Program::Kv, Role::PythonPages, &folder)?];
     reader[0].restart(&cluster)?;
     writer[0].restart(&cluster)?;
     let rounds = report.full_or_quick(20, 1);
@@ -240,7 +243,7 @@ fn run_with_compaction(report: &mut Report, random: &mut Random) -> Result<()> {
         reader[0].kill()?;
         reader[0].progress()?;
         let line = format!("GET /v1/log?after={}&limit=1", reader[0].position);
-        for port in cluster.ports() {
+        for port in cluster.http_ports() {
             eventually("the log to be compacted", || {
                 writer[0].progress()?;
                 let status = send(port, &line, &[], "")?.status;
@@ -255,7 +258,7 @@ fn run_with_compaction(report: &mut Report, random: &mut Random) -> Result<()> {
     let [mut reader] = reader;
     writer.kill()?;
     writer.progress()?;
-    let last = cluster.commit(&["end".to_owned()])?[0];
+    let last = Program::Kv.commit(&cluster, &["end".to_owned()])?[0];
     let is_replaced =
         |reader: &Client, index| reader.compacted.iter().any(|range| range.contains(&index));
     eventually("the reader to reach the end", || {
@@ -310,7 +313,7 @@ fn kill_and_restart(
     if with_client && !is_client_first {
         clients[victim].restart(cluster)?;
     }
-    cluster.nodes[node].wait_for("/readyz")?;
+    cluster.nodes[node].wait_until_ready()?;
     wait_for_progress(split_by_role(clients).0, ACKS_PER_RESTART)
 }
 
@@ -335,15 +338,20 @@ fn read_log(port: u16, last: u64) -> Result<Vec<(u64, String)>> {
 }
 
 /// Stops the writers, and compares what all clients saw with the log. Returns whether there was no fault.
-fn audit(report: &mut Report, cluster: &Cluster, clients: &mut [Client]) -> Result<bool> {
+fn audit(
+    report: &mut Report,
+    program: Program,
+    cluster: &Cluster,
+    clients: &mut [Client],
+) -> Result<bool> {
     let (writers, readers) = split_by_role(clients);
     for writer in writers.iter_mut() {
         writer.kill()?;
         writer.progress()?;
     }
-    let last = cluster.commit(&["end".to_owned()])?[0];
+    let last = program.commit(cluster, &["end".to_owned()])?[0];
     let logs = cluster
-        .ports()
+        .http_ports()
         .into_iter()
         .map(|port| read_log(port, last))
         .collect::<Result<Vec<_>>>()?;

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use anyhow::{Context as _, Result, ensure};
-use processes::Signal;
+use processes::{Cluster, Node, Signal};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use serde_json::json;
 use socket2::{Domain, Socket, Type};
 use test_support::http::{ACCEPT_EVENTS, call, connect, get, head, receive_head, subscribe};
 
-use super::cluster::{Cluster, Node, Program};
-use super::{TIMEOUT, add_duration, eventually, stable_leader_flags};
+use super::cluster::{Program, reported_number};
+use super::{TIMEOUT, add_duration, eventually, with_stable_leader};
 use crate::replicas::memory::{read_usage, reset_peak_memory};
 use crate::report::Report;
 
@@ -23,11 +23,10 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
     files.current = files.maximum;
     setrlimit(Resource::Nofile, files)?;
 
-    let mut flags = stable_leader_flags(report).to_vec();
     // A reader whose page fits into its buffers has an idle connection.
-    flags.push("--http-keep-alive=10s");
-    let mut cluster =
-        Cluster::new(Program::Chat, &report.dir().join("chat"), 3, &flags)?.start()?;
+    let flags = ["--http-keep-alive=10s"];
+    let cluster = Program::Chat.cluster(&report.dir().join("chat"), 3, &flags)?;
+    let mut cluster = with_stable_leader(cluster, report).start_ready()?;
     // Even after the last reader's position, more follows than the buffers of its connection hold.
     let readers = report.full_or_quick(1000, 200);
     let large_bytes = report.full_or_quick(1_000_000, 64 << 10);
@@ -38,7 +37,8 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
             2 << 10
         })
     };
-    let indexes = cluster.commit(&(0..readers + 500).map(text).collect::<Vec<_>>())?;
+    let indexes =
+        Program::Chat.commit(&cluster, &(0..readers + 500).map(text).collect::<Vec<_>>())?;
     stall_readers_and_requests(report, &cluster, &indexes[..readers])
         .context("stalled connections")?;
     shut_down_with_streams(report, &mut cluster).context("a shutdown with open streams")?;
@@ -82,7 +82,7 @@ fn is_served(stream: &TcpStream) -> bool {
 }
 
 fn open_files(node: &Node) -> Result<usize> {
-    Ok(fs::read_dir(format!("/proc/{}/fd", node.process()?.pid()))?.count())
+    Ok(fs::read_dir(format!("/proc/{}/fd", node.process().pid()))?.count())
 }
 
 /// Waits until the node has closed all connections that it accepted since it had `before` open files. A reader's
@@ -106,15 +106,15 @@ fn stall_readers_and_requests(
     positions: &[u64],
 ) -> Result<()> {
     let node = &cluster.nodes[cluster.leader()?];
-    let pid = node.process()?.pid();
-    let term = node.number("term")?;
+    let pid = node.process().pid();
+    let term = reported_number(node, "term")?;
     let files = open_files(node)?;
     reset_peak_memory(pid)?;
     let before = read_usage(pid)?;
     let started = Instant::now();
 
     let half_sent = |bytes: &[u8]| {
-        let mut stream = connect(node.port)?;
+        let mut stream = connect(node.http_port)?;
         // The node can refuse a body before it has arrived.
         let _ = stream.write_all(bytes);
         anyhow::Ok(stream)
@@ -133,7 +133,7 @@ fn stall_readers_and_requests(
         &[ACCEPT_EVENTS],
         &[],
     ];
-    let reader = |(after, headers): (&u64, _)| stalled_reader(node.port, *after, headers);
+    let reader = |(after, headers): (&u64, _)| stalled_reader(node.http_port, *after, headers);
     let readers = positions
         .iter()
         .zip(kinds.into_iter().cycle())
@@ -142,9 +142,9 @@ fn stall_readers_and_requests(
 
     let proposed = Instant::now();
     call(
-        node.port,
+        node.http_port,
         "POST /v1/commands",
-        &cluster.program.command("ann", "hello").to_string(),
+        &Program::Chat.command("ann", "hello").to_string(),
     )?;
     let commit_time = proposed.elapsed();
     let served = readers.iter().filter(|reader| is_served(reader)).count();
@@ -171,7 +171,7 @@ fn stall_readers_and_requests(
     figures.add_at_most("stalled_memory_growth", growth_mib, "MiB", 256);
     figures.add_exactly(
         "stalled_elections",
-        node.number("term")? - term,
+        reported_number(node, "term")? - term,
         "elections",
         0,
     );
@@ -182,7 +182,7 @@ fn stall_readers_and_requests(
 
 fn shut_down_with_streams(report: &mut Report, cluster: &mut Cluster) -> Result<()> {
     let leader = cluster.leader()?;
-    let port = cluster.nodes[leader].port;
+    let port = cluster.nodes[leader].http_port;
     let stalled = (0..10)
         .map(|_| stalled_reader(port, 1, &[ACCEPT_EVENTS]))
         .collect::<Result<Vec<_>>>()?;
@@ -204,8 +204,12 @@ fn shut_down_with_streams(report: &mut Report, cluster: &mut Cluster) -> Result<
             "a stream ended with {event:?}"
         );
     }
-    let history =
-        call(cluster.nodes[cluster.leader()?].port, "GET /v1/cluster", "")?["history"].to_string();
+    let history = call(
+        cluster.nodes[cluster.leader()?].http_port,
+        "GET /v1/cluster",
+        "",
+    )?["history"]
+        .to_string();
     ensure!(
         history.contains("transfer"),
         "the leadership was not transferred: {history}"
@@ -214,43 +218,50 @@ fn shut_down_with_streams(report: &mut Report, cluster: &mut Cluster) -> Result<
 }
 
 fn exceed_open_files(report: &mut Report) -> Result<()> {
-    let cluster = Cluster::new(Program::Kv, &report.dir().join("kv"), 1, &[])?
-        .wrapped_in(["prlimit", "--nofile=1024"])
-        .start()?;
+    let cluster = Program::Kv
+        .cluster(&report.dir().join("kv"), 1, &[])?
+        .configure(|_, node| {
+            node.wrap(["prlimit", "--nofile=1024"]);
+        })
+        .start_ready()?;
     let node = &cluster.nodes[0];
-    cluster.commit(&["before".to_owned()])?;
+    Program::Kv.commit(&cluster, &["before".to_owned()])?;
     let files = open_files(node)?;
     let idle = (0..2000)
-        .map(|_| connect(node.port))
+        .map(|_| connect(node.http_port))
         .collect::<Result<Vec<_>>>()?;
 
     // The node accepts connections in order, so this answer comes after it has accepted the idle ones.
-    get(node.port, "/livez")?;
+    get(node.http_port, "/livez")?;
     report
         .metrics
         .add_at_most("idle_open_files", open_files(node)?, "count", 500);
-    let snapshot = call(node.port, "POST /v1/node/snapshot", "")?;
+    let snapshot = call(node.http_port, "POST /v1/node/snapshot", "")?;
     ensure!(
         snapshot["is_new"] == true,
         "no snapshot was taken: {snapshot}"
     );
-    get(node.port, "/livez")?;
+    get(node.http_port, "/livez")?;
     // The short form has already waited for this timeout once.
     let _idle = (!report.is_quick).then_some(idle);
     wait_until_closed(node, files)?;
-    cluster.commit(&["after".to_owned()]).map(drop)
+    Program::Kv
+        .commit(&cluster, &["after".to_owned()])
+        .map(drop)
 }
 
 /// Fills the node's limit with connections that wait for their second request, as those of a pool do.
 fn fill_with_idle_connections(report: &mut Report) -> Result<()> {
     const LIMIT: usize = 4096;
-    let cluster = Cluster::new(Program::Kv, &report.dir().join("idle"), 1, &[])?.start()?;
+    let cluster = Program::Kv
+        .cluster(&report.dir().join("idle"), 1, &[])?
+        .start_ready()?;
     let node = &cluster.nodes[0];
     // Sends all requests first, because waiting for each answer takes long on a busy machine.
     let request = |count, line: &str, body: &str| {
         let text = head(line, &[], body.len()) + body;
         let send = |_| {
-            let mut stream = connect(node.port)?;
+            let mut stream = connect(node.http_port)?;
             stream.write_all(text.as_bytes())?;
             Ok(stream)
         };
@@ -269,7 +280,7 @@ fn fill_with_idle_connections(report: &mut Report) -> Result<()> {
         .add_at_least("idle_pool_open_files", open_files(node)?, "count", LIMIT);
 
     // The new clients keep their connections too, and there are more of them than the node has in reserve.
-    let command = cluster.program.command("new", "client").to_string();
+    let command = Program::Kv.command("new", "client").to_string();
     pool.extend(request(100, "POST /v1/commands", &command)?);
     pool.extend(request(100, "GET /readyz", "")?);
     let refused = pool
@@ -284,22 +295,28 @@ fn fill_with_idle_connections(report: &mut Report) -> Result<()> {
 
 /// Sends a batch of small commands on each of many connections, while the followers are stopped.
 fn send_batches_without_majority(report: &mut Report) -> Result<()> {
-    let cluster = Cluster::new(Program::Kv, &report.dir().join("batches"), 3, &[])?.start()?;
+    let cluster = Program::Kv
+        .cluster(&report.dir().join("batches"), 3, &[])?
+        .start_ready()?;
     let leader = &cluster.nodes[cluster.leader()?];
-    let pid = leader.process()?.pid();
-    for follower in cluster.nodes.iter().filter(|node| node.port != leader.port) {
-        follower.process()?.signal(Signal::STOP);
+    let pid = leader.process().pid();
+    for follower in cluster
+        .nodes
+        .iter()
+        .filter(|node| node.http_port != leader.http_port)
+    {
+        follower.process().signal(Signal::STOP);
     }
     reset_peak_memory(pid)?;
     let before = read_usage(pid)?;
 
     let line = "POST /v1/batches";
-    let command = json!({"command": cluster.program.command("k", "v")});
+    let command = json!({"command": Program::Kv.command("k", "v")});
     let body = json!({"commands": vec![command; 1000]}).to_string();
     let request = head(line, &[], body.len()) + &body;
     let mut streams = Vec::new();
     for _ in 0..1000 {
-        let mut stream = connect(leader.port)?;
+        let mut stream = connect(leader.http_port)?;
         // The node can refuse a body before it has arrived.
         let _ = stream.write_all(request.as_bytes());
         streams.push(stream);
@@ -318,16 +335,18 @@ fn send_batches_without_majority(report: &mut Report) -> Result<()> {
 /// Requests a value of 1 MB on many connections, and only then begins to read the answers.
 fn query_large_value(report: &mut Report, name: &str, line: &str, body: &str) -> Result<()> {
     const VALUE_BYTES: usize = 1_000_000;
-    let cluster = Cluster::new(Program::Kv, &report.dir().join(name), 1, &[])?.start()?;
-    cluster.commit(&["x".repeat(VALUE_BYTES)])?;
+    let cluster = Program::Kv
+        .cluster(&report.dir().join(name), 1, &[])?
+        .start_ready()?;
+    Program::Kv.commit(&cluster, &["x".repeat(VALUE_BYTES)])?;
     let node = &cluster.nodes[0];
-    let pid = node.process()?.pid();
+    let pid = node.process().pid();
     reset_peak_memory(pid)?;
     let before = read_usage(pid)?;
     let started = Instant::now();
 
     let streams = (0..report.full_or_quick(1200, 400))
-        .map(|_| connect(node.port))
+        .map(|_| connect(node.http_port))
         .collect::<Result<Vec<_>>>()?;
     let request = head(line, &["Connection: close"], body.len()) + body;
     for mut stream in &streams {

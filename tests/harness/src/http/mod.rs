@@ -28,9 +28,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
+use processes::{Cluster, patient_flags};
 use test_support::TIMEOUT;
 
-use crate::chat::cluster::PATIENT_FLAGS;
 use crate::report::{self, Report, RunOptions};
 
 /// A part of `harness http`.
@@ -83,7 +83,11 @@ fn add_duration(report: &mut Report, name: &str, duration: Duration, limit_ms: u
         .add_at_most(name, duration.as_millis(), "ms", limit_ms);
 }
 
-/// The flags for nodes whose leader must not change by itself. The long form keeps the default timeouts.
-fn stable_leader_flags(report: &Report) -> &'static [&'static str] {
-    report.full_or_quick(&[], &PATIENT_FLAGS)
+/// Prepares nodes whose leader must not change by itself. The long form keeps the default timeouts.
+fn with_stable_leader(cluster: Cluster, report: &Report) -> Cluster {
+    cluster.configure(|_, node| {
+        if report.is_quick {
+            node.args(patient_flags());
+        }
+    })
 }

@@ -1,10 +1,8 @@
 //! Partitions between the nodes of a cluster. They do not affect HTTP, so clients still reach every node.
 
 use anyhow::Result;
-use processes::Proxy;
+use processes::{Cluster, Proxy};
 use test_support::free_ports;
-
-use super::cluster::Cluster;
 
 pub(super) struct Network {
     /// The proxy for each ordered pair of nodes, with the places of both nodes in the cluster.
@@ -29,10 +27,7 @@ impl Network {
             }
 
             let node = &mut cluster.nodes[from];
-            node.command_line
-                .retain(|flag| !flag.starts_with("--peers="));
-            node.command_line.push(peers);
-            node.command_line.push(format!("--listen={}", node.address));
+            node.args([peers, format!("--listen={}", node.address)]);
         }
         Ok(Self { proxies })
     }

@@ -9,11 +9,11 @@ use std::time::Duration;
 use std::{env, fs, thread};
 
 use anyhow::{Context as _, Result, ensure};
-use processes::command;
+use processes::{Cluster, command};
 use test_support::free_ports;
 use test_support::http::{call, get};
 
-use super::cluster::{Cluster, Program};
+use super::cluster::Program;
 use super::eventually;
 use super::tools::{start_nginx, start_proxy};
 use crate::report::{Report, create_empty_folder};
@@ -133,7 +133,7 @@ struct Setup<'a> {
 impl Setup<'_> {
     /// Prepares a cluster of one node.
     fn node(&self, flags: &[&str]) -> Result<Cluster> {
-        Cluster::new(Program::Kv, &self.folder.join("kv"), 1, flags)
+        Program::Kv.cluster(&self.folder.join("kv"), 1, flags)
     }
 
     /// Runs a program in the check's folder, and expects success.
@@ -163,8 +163,8 @@ impl Setup<'_> {
     }
 
     fn python_on_new_node(&self, check: &str, argument: &str) -> Result<()> {
-        let cluster = self.node(&[])?.start()?;
-        self.python(&[check, &url(cluster.nodes[0].port), argument])
+        let cluster = self.node(&[])?.start_ready()?;
+        self.python(&[check, &url(cluster.nodes[0].http_port), argument])
     }
 }
 
@@ -192,9 +192,9 @@ fn clients_of(port: u16) -> Result<BTreeSet<String>> {
 }
 
 fn reuse_connection_of_nginx(setup: &Setup) -> Result<()> {
-    let cluster = setup.node(&[])?.start()?;
+    let cluster = setup.node(&[])?.start_ready()?;
     let port = free_ports(1)?[0];
-    let node = cluster.nodes[0].port;
+    let node = cluster.nodes[0].http_port;
     let config = format!(
         "upstream kv {{ server 127.0.0.1:{node}; keepalive 4; keepalive_timeout 600s; }}
         server {{
@@ -226,15 +226,13 @@ fn reuse_connection_of_nginx(setup: &Setup) -> Result<()> {
 
 /// Like a Kubernetes service, the proxy chooses a node for each connection, and does not look at the requests.
 fn leave_node_after_503(setup: &Setup) -> Result<()> {
-    let healthy = setup.node(&[])?.start()?;
-    let mut pair = Cluster::new(Program::Kv, &setup.folder.join("pair"), 2, &[])?;
-    pair.nodes[0]
-        .command_line
-        .push("--propose-timeout=500ms".to_owned());
-    let mut pair = pair.start()?;
+    let healthy = setup.node(&[])?.start_ready()?;
+    let mut pair = Program::Kv.cluster(&setup.folder.join("pair"), 2, &[])?;
+    pair[0].args(["--propose-timeout=500ms"]);
+    let pair = pair.start_ready()?;
     pair.nodes[1].kill()?;
     let port = free_ports(1)?[0];
-    let cut_off = pair.nodes[0].port;
+    let cut_off = pair.nodes[0].http_port;
     eventually("the node to have no leader", || {
         let node = call(cut_off, "GET /v1/node", "")?;
         ensure!(node["leader"].is_null(), "{node}");
@@ -244,7 +242,7 @@ fn leave_node_after_503(setup: &Setup) -> Result<()> {
         "global\n maxconn 100\nlisten service\n bind 127.0.0.1:{port}\n mode tcp\n balance roundrobin
          timeout connect 60s\n timeout client 60s\n timeout server 60s
          server cut_off 127.0.0.1:{cut_off}\n server healthy 127.0.0.1:{}\n",
-        healthy.nodes[0].port
+        healthy.nodes[0].http_port
     );
     let haproxy = setup.tools.join("haproxy");
     let _haproxy = start_proxy(&setup.folder, &haproxy, &["-db", "-f"], &config, port)?;
@@ -268,7 +266,7 @@ fn connect_with_tls_1_2(setup: &Setup) -> Result<()> {
     ])?;
 
     let ports = free_ports(2)?;
-    let node = cluster.nodes[0].port;
+    let node = cluster.nodes[0].http_port;
     let server = |port, version| {
         format!(
             "server {{
@@ -298,7 +296,7 @@ fn call_from_other_origins(setup: &Setup) -> Result<()> {
             &format!("--http-tokens={}", tokens.display()),
             &format!("--http-origin={}", url(origin)),
         ])?
-        .start()?;
+        .start_ready()?;
     fs::write(
         setup.folder.join("page.mjs"),
         include_str!("other_origin.mjs"),
@@ -307,6 +305,6 @@ fn call_from_other_origins(setup: &Setup) -> Result<()> {
     node.arg("page.mjs")
         .arg(setup.tools)
         .arg(find_chromium().context("no Chromium")?);
-    let ports = [cluster.nodes[0].port, origin].map(|port| port.to_string());
+    let ports = [cluster.nodes[0].http_port, origin].map(|port| port.to_string());
     setup.run(node, &[&ports[0], &ports[1], writer, reader])
 }

@@ -2,17 +2,16 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use processes::{Process, Signal, command, lock};
+use processes::{Cluster, Node, Process, Signal, command, lock, raftctl, run_raftctl};
 use serde_json::Value;
 use test_support::http::{call, get, send};
 
-use super::cluster::{Cluster, Node, Program};
+use super::cluster::{Program, reported_number};
 use super::{TIMEOUT, add_duration, eventually};
 use crate::report::Report;
 use crate::workers::WorkerThreads;
@@ -29,7 +28,9 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
         "--keep-log=0s",
         "--max-snapshot-bytes-per-second=8MiB",
     ];
-    let mut cluster = Cluster::new(Program::Kv, &report.dir().join("kv"), 3, &flags)?.start()?;
+    let mut cluster = Program::Kv
+        .cluster(&report.dir().join("kv"), 3, &flags)?
+        .start_ready()?;
     restart_one_by_one(report, &mut cluster).context("a rolling restart")?;
     catch_up_by_snapshot(&mut cluster).context("a node that needs a snapshot")?;
     interrupt_backup(&report.dir(), &mut cluster.nodes[0]).context("an interrupted backup")?;
@@ -48,7 +49,7 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
 fn status(node: &Node, path: &str) -> Result<u16> {
     // The probes of supervisors have no credentials, and can name any host.
     Ok(send(
-        node.port,
+        node.http_port,
         &format!("GET {path}"),
         &["Host: pod.example.test"],
         "",
@@ -56,21 +57,13 @@ fn status(node: &Node, path: &str) -> Result<u16> {
     .status)
 }
 
-fn raftctl(node: &Node, arguments: &[&str]) -> Result<Command> {
-    let mut raftctl = command(test_support::programs_dir().join("raftctl"));
-    raftctl
-        .arg(format!("--node=http://127.0.0.1:{}", node.port))
-        .args(arguments);
-    Ok(raftctl)
-}
-
 /// Waits for nothing but `/readyz` before it stops the next node.
 fn restart_one_by_one(report: &mut Report, cluster: &mut Cluster) -> Result<()> {
     let commits = Arc::new(Mutex::new(vec![Instant::now()]));
-    let mut ports = cluster.ports();
+    let mut ports = cluster.http_ports();
     let times = Arc::clone(&commits);
     let mut writer = WorkerThreads::default();
-    let command = cluster.program.command("restart", "").to_string();
+    let command = Program::Kv.command("restart", "").to_string();
     writer.spawn_loop(move || {
         if call(ports[0], "POST /v1/commands", &command).is_ok() {
             lock(&times).push(Instant::now());
@@ -84,7 +77,7 @@ fn restart_one_by_one(report: &mut Report, cluster: &mut Cluster) -> Result<()> 
         let node = &mut cluster.nodes[number % 3];
         node.stop()?;
         node.start()?;
-        node.wait_for("/readyz")?;
+        node.wait_until_ready()?;
     }
 
     let before = lock(&commits).len();
@@ -111,16 +104,16 @@ fn catch_up_by_snapshot(cluster: &mut Cluster) -> Result<()> {
     cluster.nodes[behind].kill()?;
 
     let values = vec!["x".repeat(512 << 10); 32];
-    let last = cluster.commit(&values)?[values.len() - 1];
+    let last = Program::Kv.commit(cluster, &values)?[values.len() - 1];
 
     // The leader keeps the killed node's entries for up to two election timeouts. Only a new snapshot removes them, and
     // that needs a new entry.
-    let filler = cluster.program.command("filler", "").to_string();
+    let filler = Program::Kv.command("filler", "").to_string();
     for other in [(behind + 1) % 3, (behind + 2) % 3] {
         eventually("the log to be compacted", || {
-            call(cluster.nodes[other].port, "POST /v1/commands", &filler)?;
-            call(cluster.nodes[other].port, "POST /v1/node/snapshot", "")?;
-            let first = cluster.nodes[other].number("first")?;
+            call(cluster.nodes[other].http_port, "POST /v1/commands", &filler)?;
+            call(cluster.nodes[other].http_port, "POST /v1/node/snapshot", "")?;
+            let first = reported_number(&cluster.nodes[other], "first")?;
             ensure!(first >= last, "it begins at {first}");
             Ok(())
         })?;
@@ -128,9 +121,9 @@ fn catch_up_by_snapshot(cluster: &mut Cluster) -> Result<()> {
 
     let node = &mut cluster.nodes[behind];
     node.start()?;
-    node.wait_for("/readyz")?;
+    node.wait_until_ready()?;
     let value = call(
-        node.port,
+        node.http_port,
         "POST /v1/queries?stale=true",
         &format!("\"{}\"", values.len()),
     )?;
@@ -140,7 +133,7 @@ fn catch_up_by_snapshot(cluster: &mut Cluster) -> Result<()> {
         value["index"]
     );
     ensure!(
-        node.number("snapshot")? >= last,
+        reported_number(node, "snapshot")? >= last,
         "the node has caught up without a snapshot"
     );
     Ok(())
@@ -161,7 +154,10 @@ fn interrupt_backup(folder: &Path, node: &mut Node) -> Result<()> {
         "--output",
     ])
     .arg(&path);
-    curl.arg(format!("http://127.0.0.1:{}/v1/node/backup", node.port));
+    curl.arg(format!(
+        "http://127.0.0.1:{}/v1/node/backup",
+        node.http_port
+    ));
     let curl = Process::logging_to(&folder.join("curl.log"), "curl", curl)?;
     eventually("the download to begin", || Ok(fs::metadata(&path)?))?;
 
@@ -180,7 +176,9 @@ fn interrupt_backup(folder: &Path, node: &mut Node) -> Result<()> {
 
 /// Freezes the leader and then a second node, and asks the third one.
 fn freeze_nodes(report: &mut Report) -> Result<()> {
-    let cluster = Cluster::new(Program::Chat, &report.dir().join("frozen"), 3, &[])?.start()?;
+    let cluster = Program::Chat
+        .cluster(&report.dir().join("frozen"), 3, &[])?
+        .start_ready()?;
     let leader = cluster.leader()?;
     let asked = &cluster.nodes[(leader + 1) % 3];
 
@@ -189,7 +187,7 @@ fn freeze_nodes(report: &mut Report) -> Result<()> {
     let mut wait_for_members = |what, is_expected: &dyn Fn(usize, &Value) -> bool| {
         eventually(what, || {
             let started = Instant::now();
-            let answer = call(asked.port, "GET /v1/cluster", "");
+            let answer = call(asked.http_port, "GET /v1/cluster", "");
             slowest_report = slowest_report.max(started.elapsed());
             let answer = answer?;
             ensure!(
@@ -206,7 +204,7 @@ fn freeze_nodes(report: &mut Report) -> Result<()> {
     let frozen = [leader, (leader + 2) % 3];
     for frozen in [&frozen[..1], &frozen] {
         cluster.nodes[frozen[frozen.len() - 1]]
-            .process()?
+            .process()
             .signal(Signal::STOP);
         wait_for_members(
             "the frozen nodes to be unreachable, with old values",
@@ -218,7 +216,7 @@ fn freeze_nodes(report: &mut Report) -> Result<()> {
         )?;
 
         let started = Instant::now();
-        let output = processes::run("raftctl", raftctl(asked, &["status"])?, TIMEOUT)?;
+        let output = run_raftctl(raftctl(&["--node", &asked.url(), "status"]))?;
         slowest_raftctl = slowest_raftctl.max(started.elapsed());
         for place in frozen {
             let names_it = |line: &str| {
@@ -249,25 +247,27 @@ fn freeze_nodes(report: &mut Report) -> Result<()> {
 /// Checks `/livez` of a node that cannot join yet, and of one that opens a large log.
 fn start_slowly(report: &mut Report, tokens_flag: &str) -> Result<()> {
     let start_without_being_ready = |node: &mut Node| {
-        node.command_line.push(tokens_flag.to_owned());
-        node.start()?;
+        node.args([tokens_flag]).start()?;
         let first = eventually("the server", || status(node, "/livez"))?;
         ensure!(first == 200, "/livez answers {first}");
         Ok(status(node, "/readyz")? == 503)
     };
-    let mut joining = Cluster::new(Program::Kv, &report.dir().join("joining"), 2, &[])?;
+    let mut joining = Program::Kv.cluster(&report.dir().join("joining"), 2, &[])?;
     let join = format!("--cluster-start=join={}", joining.nodes[1].address);
     let node = &mut joining.nodes[0];
-    node.command_line
-        .retain(|flag| !flag.starts_with("--cluster"));
-    node.command_line.push(join);
+    node.args([join]);
     ensure!(
         start_without_being_ready(node)?,
         "a node that has not joined is ready"
     );
 
-    let mut large = Cluster::new(Program::Kv, &report.dir().join("large"), 1, &[])?.start()?;
-    large.commit(&vec!["x".repeat(512 << 10); report.full_or_quick(400, 16)])?;
+    let mut large = Program::Kv
+        .cluster(&report.dir().join("large"), 1, &[])?
+        .start_ready()?;
+    Program::Kv.commit(
+        &large,
+        &vec!["x".repeat(512 << 10); report.full_or_quick(400, 16)],
+    )?;
     let node = &mut large.nodes[0];
     node.kill()?;
     // A small log can be open before the first probe.
@@ -275,18 +275,21 @@ fn start_slowly(report: &mut Report, tokens_flag: &str) -> Result<()> {
         start_without_being_ready(node)? || report.is_quick,
         "/livez did not answer before the log was open"
     );
-    node.wait_for("/readyz")
+    node.wait_until_ready()
 }
 
 /// Requests every route with tokens in right and wrong places, and searches everything that the programs print.
 fn search_for_tokens(report: &mut Report, tokens_flag: &str) -> Result<()> {
-    let cluster = Cluster::new(Program::Kv, &report.dir().join("traced"), 1, &[tokens_flag])?
-        .wrapped_in(["env", "RUST_LOG=trace"])
-        .start()?;
+    let cluster = Program::Kv
+        .cluster(&report.dir().join("traced"), 1, &[tokens_flag])?
+        .configure(|_, node| {
+            node.wrap(["env", "RUST_LOG=trace"]);
+        })
+        .start_ready()?;
     let node = &cluster.nodes[0];
 
     let mut printed = String::new();
-    let description: Value = serde_json::from_str(&get(node.port, "/v1/openapi.json")?)?;
+    let description: Value = serde_json::from_str(&get(node.http_port, "/v1/openapi.json")?)?;
     let [right, wrong] = [TOKEN, WRONG_TOKEN].map(|token| format!("Authorization: Bearer {token}"));
     let no_scheme = format!("Authorization: {TOKEN}");
     let query = format!("?access_token={TOKEN}&token={TOKEN}");
@@ -300,7 +303,7 @@ fn search_for_tokens(report: &mut Report, tokens_flag: &str) -> Result<()> {
                 (&[&*no_scheme], "", false),
                 (&[], &query, false),
             ] {
-                let response = send(node.port, &format!("{line}{query}"), headers, "")?;
+                let response = send(node.http_port, &format!("{line}{query}"), headers, "")?;
                 let must_refuse = !is_accepted && operation["security"].is_array();
                 ensure!(
                     (response.status == 401) == must_refuse,
@@ -315,11 +318,11 @@ fn search_for_tokens(report: &mut Report, tokens_flag: &str) -> Result<()> {
     // Only the route of the log accepts a token in its URL, and that token must have only the permission to read.
     for (path, status) in [("/v1/log", 200), ("/v1/node", 401)] {
         let line = format!("GET {path}?access_token={READ_TOKEN}");
-        let response = send(node.port, &line, &[], "")?;
+        let response = send(node.http_port, &line, &[], "")?;
         ensure!(response.status == status, "{line}: {}", response.status);
         printed += &response.text()?;
     }
-    printed += &send(node.port, "GET /metrics", &[&right], "")?
+    printed += &send(node.http_port, "GET /metrics", &[&right], "")?
         .successful()?
         .text()?;
 
@@ -328,9 +331,9 @@ fn search_for_tokens(report: &mut Report, tokens_flag: &str) -> Result<()> {
         (WRONG_TOKEN, "status", false),
         (TOKEN, "--help", true),
     ] {
-        let mut raftctl = raftctl(node, &[argument])?;
+        let mut raftctl = raftctl(&["--node", &node.url(), argument]);
         raftctl.env("RAFTCTL_TOKEN", token).env("RUST_LOG", "trace");
-        let output = processes::run("raftctl", raftctl, TIMEOUT)?;
+        let output = run_raftctl(raftctl)?;
         ensure!(
             output.status.success() == succeeds,
             "raftctl {argument}: {output:?}"
@@ -342,7 +345,7 @@ fn search_for_tokens(report: &mut Report, tokens_flag: &str) -> Result<()> {
     help.args(&node.command_line[1..]).arg("--help");
     printed += &processes::run("kv", help, TIMEOUT)?.stdout;
 
-    let log = node.process()?.read_log();
+    let log = node.process().read_log();
     ensure!(
         log.contains("TRACE") || log.contains("DEBUG"),
         "RUST_LOG had no effect"

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use processes::command;
 
 use super::TIMEOUT;
-use super::cluster::{Cluster, Program};
+use super::cluster::Program;
 use crate::report::{Report, create_empty_folder};
 
 const TOKEN: &str = "token-of-the-python-checks";
@@ -35,7 +35,7 @@ pub(super) fn check_client(report: &mut Report) -> Result<()> {
         ensure!(ended.status.success(), "raftctl cert: {ended:?}");
     }
     test_support::write_private(folder.join("tokens"), format!("read,write {TOKEN}\n"));
-    let mut cluster = Cluster::new(Program::Kv, &folder.join("cluster"), 1, &[])?;
+    let mut cluster = Program::Kv.cluster(&folder.join("cluster"), 1, &[])?;
     let node = &mut cluster.nodes[0];
     for (flag, file) in [
         ("cert", "node-1.pem"),
@@ -48,7 +48,7 @@ pub(super) fn check_client(report: &mut Report) -> Result<()> {
     node.start()?;
 
     let mut checks = script("python_checks.py");
-    checks.arg(node.port.to_string());
+    checks.arg(node.http_port.to_string());
     checks.arg(folder.join("ca.pem")).arg(TOKEN);
     let ended = processes::run("python_checks.py", checks, 5 * TIMEOUT)?;
     report.add_fault_count("python_checks", 0);

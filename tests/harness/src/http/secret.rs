@@ -324,17 +324,9 @@ impl<'a> Cluster<'a> {
 }
 
 fn run_raftctl(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
-    let mut raftctl = command(programs_dir().join("raftctl"));
-    raftctl.args(arguments).current_dir(&cluster.folder);
-
-    let output = processes::run("raftctl", raftctl, TIMEOUT)?;
-    ensure!(
-        output.status.success(),
-        "raftctl {arguments:?}: {}{}",
-        output.stdout,
-        output.stderr
-    );
-    Ok(output.stdout)
+    let mut raftctl = processes::raftctl(arguments);
+    raftctl.current_dir(&cluster.folder);
+    processes::run_raftctl(raftctl)?.successful()
 }
 
 fn call(to: SocketAddr, line: &str, body: &str) -> Result<Value> {

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
 use anyhow::{Context as _, Result, ensure};
-use processes::{Capture, Process, command};
+use processes::{Capture, Cluster, Process, command};
 use test_support::free_ports;
 use test_support::http::{call, connect, subscribe};
 
-use super::cluster::{Cluster, Program, index_and_text};
+use super::cluster::{Program, index_and_text};
 use super::queries::compatibility::query_through_nginx;
-use super::{add_duration, eventually, ordinary, stable_leader_flags};
+use super::{add_duration, eventually, ordinary, with_stable_leader};
 use crate::report::Report;
 use crate::workers::WorkerThreads;
 
@@ -22,13 +22,8 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
     let tools = tools_folder().context("neither RAFT_ACTOR_CACHE nor HOME is set")?;
     ordinary::run(report, &tools)?;
 
-    let mut cluster = Cluster::new(
-        Program::Kv,
-        &report.dir().join("kv"),
-        3,
-        stable_leader_flags(report),
-    )?
-    .start()?;
+    let cluster = Program::Kv.cluster(&report.dir().join("kv"), 3, &[])?;
+    let mut cluster = with_stable_leader(cluster, report).start_ready()?;
 
     // schemathesis comes last, because it can remove members.
     for (name, path, check) in [
@@ -108,7 +103,7 @@ pub(super) fn start_nginx(
 
 fn stream_through_nginx(report: &mut Report, cluster: &mut Cluster, nginx: &Path) -> Result<()> {
     let ports = free_ports(2)?;
-    let node = cluster.nodes[0].port;
+    let node = cluster.nodes[0].http_port;
     let plain = ports[0];
     let impatient = ports[1];
     let config = format!(
@@ -123,7 +118,7 @@ fn stream_through_nginx(report: &mut Report, cluster: &mut Cluster, nginx: &Path
         call(
             plain,
             "POST /v1/commands",
-            &cluster.program.command("nginx", text).to_string(),
+            &Program::Kv.command("nginx", text).to_string(),
         )
     };
 
@@ -164,7 +159,7 @@ fn follow_leader_with_haproxy(
         "global\n maxconn 100\nlisten leader\n bind 127.0.0.1:{port}\n mode http\n option httpchk GET /leader
          retries 0\n timeout connect 5s\n timeout check 5s\n timeout client 30s\n timeout server 30s\n"
     );
-    for node in cluster.ports() {
+    for node in cluster.http_ports() {
         config += &format!(" server node{node} 127.0.0.1:{node} check inter 100ms fall 1 rise 1\n");
     }
     let _haproxy = start_proxy(&report.dir(), haproxy, &["-db", "-f"], &config, port)?;
@@ -179,7 +174,7 @@ fn follow_leader_with_haproxy(
     let follow = |cluster: &Cluster| {
         eventually("haproxy to use only the leader", || {
             let leader = cluster.leader()?;
-            let id = id_at(cluster.nodes[leader].port)?;
+            let id = id_at(cluster.nodes[leader].http_port)?;
             // haproxy takes turns among the nodes that pass the check.
             for _ in 0..6 {
                 ensure!(id_at(port)? == id, "it uses a follower");
@@ -187,7 +182,7 @@ fn follow_leader_with_haproxy(
             call(
                 port,
                 "POST /v1/commands",
-                &cluster.program.command("haproxy", "hello").to_string(),
+                &Program::Kv.command("haproxy", "hello").to_string(),
             )?;
             Ok(leader)
         })
@@ -204,7 +199,7 @@ fn follow_leader_with_haproxy(
     follow(cluster)?;
     add_duration(report, "haproxy_after_kill", started.elapsed(), 3000);
     cluster.nodes[second].start()?;
-    cluster.nodes[second].wait_for("/readyz")
+    cluster.nodes[second].wait_until_ready()
 }
 
 fn resume_with_eventsource(
@@ -224,7 +219,7 @@ fn resume_with_eventsource(
     let mut node = command("node");
     let url = format!(
         "http://127.0.0.1:{}/v1/log?after=now",
-        cluster.nodes[0].port
+        cluster.nodes[0].http_port
     );
     node.args(["-e", SCRIPT])
         .current_dir(package)
@@ -246,13 +241,18 @@ fn resume_with_eventsource(
         let texts: Vec<_> = (0..20)
             .map(|number| format!("{number}\n\nid: 9\r\0"))
             .collect();
-        expected.extend(cluster.commit(&texts)?.into_iter().zip(texts.clone()));
+        expected.extend(
+            Program::Kv
+                .commit(cluster, &texts)?
+                .into_iter()
+                .zip(texts.clone()),
+        );
         if is_killed {
             cluster.nodes[0].kill()?
         } else {
             cluster.nodes[0].stop()?
         }
-        expected.extend(cluster.commit(&texts)?.into_iter().zip(texts));
+        expected.extend(Program::Kv.commit(cluster, &texts)?.into_iter().zip(texts));
         cluster.nodes[0].start()?;
         let received = eventually("all events", || {
             let parse = |line| index_and_text(&serde_json::from_str(line)?);
@@ -292,11 +292,11 @@ fn compare_with_schemathesis(
     )?;
 
     let node = &cluster.nodes[0];
-    node.wait_for("/readyz")?;
+    node.wait_until_ready()?;
     // New commands end the requests that wait for the log.
-    let port = node.port;
+    let port = node.http_port;
     let mut writer = WorkerThreads::default();
-    let tick = cluster.program.command("tick", "").to_string();
+    let tick = Program::Kv.command("tick", "").to_string();
     writer.spawn_loop(move || {
         thread::sleep(Duration::from_millis(50));
         let _ = call(port, "POST /v1/commands", &tick);
@@ -306,7 +306,7 @@ fn compare_with_schemathesis(
     let examples = report.full_or_quick("50", "5");
     let mut cases = 0;
     for filter in ["--exclude-path-regex", "--include-path-regex"] {
-        node.wait_for("/readyz")
+        node.wait_until_ready()
             .context("the cluster is unusable before all routes were tested")?;
 
         let mut run = command(schemathesis);

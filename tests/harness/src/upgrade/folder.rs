@@ -6,7 +6,6 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use processes::command;
 use raft_actor::current_library_version;
 use raft_storage::StoreKind::{self, RocksDb, Segments};
 use raft_storage::offline;
@@ -103,9 +102,9 @@ fn write_state<'a>(
 /// Replaces the folder `dir` with a copy that the current raftctl has converted to the store `to`.
 fn convert_folder(dir: &Path, to: StoreKind) -> Result<()> {
     let new = dir.with_extension("new");
-    let mut raftctl = command(test_support::programs_dir().join("raftctl"));
-    raftctl.arg("convert").args([dir, &new]).arg("--yes");
-    let ended = processes::run("raftctl", raftctl, WAIT_TIMEOUT)?;
+    let mut raftctl = processes::raftctl(&["convert", "--yes"]);
+    raftctl.args([dir, &new]);
+    let ended = processes::run_raftctl(raftctl)?;
     ensure!(ended.status.success(), "convert to {to}: {ended:?}");
     ensure!(offline::store_kind(&new)? == to, "the copy has no {to}");
 

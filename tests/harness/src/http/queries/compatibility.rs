@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
 use futures_util::future::try_join_all;
+use processes::Cluster;
 use raft_actor::Consistency;
 use raft_http::{Client, ClientConfig};
 use serde_json::{Value, json};
@@ -12,7 +13,7 @@ use test_support::{TIMEOUT, free_ports};
 use tokio::runtime;
 
 use super::relay::Relay;
-use crate::http::cluster::{Cluster, Program};
+use crate::http::cluster::Program;
 use crate::http::tools::start_nginx;
 use crate::report::{MAX_EXTRA_ROUNDS, Report};
 
@@ -27,8 +28,8 @@ pub(in crate::http) fn query_through_nginx(
     cluster: &mut Cluster,
     nginx: &Path,
 ) -> Result<()> {
-    let texts = commit_texts(cluster)?;
-    let relay = Relay::start(cluster.nodes[0].port, Consistency::Linearizable)?;
+    let texts = commit_texts(Program::Kv, cluster)?;
+    let relay = Relay::start(cluster.nodes[0].http_port, Consistency::Linearizable)?;
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_ports(1)?[0]));
     let config = format!(
         "server {{ listen {address}; location / {{ proxy_pass http://{}; }} }}",
@@ -54,11 +55,11 @@ pub(in crate::http) fn query_through_nginx(
 
 /// Queries one node of the released program at the path `documents`.
 pub(crate) fn query_released_server(report: &Report, documents: &Path) -> Result<()> {
-    let mut cluster = Cluster::new(Program::Documents, &report.dir().join("queries"), 1, &[])?;
+    let mut cluster = Program::Documents.cluster(&report.dir().join("queries"), 1, &[])?;
     cluster.nodes[0].command_line[0] = documents.display().to_string();
-    let cluster = cluster.start()?;
-    let texts = commit_texts(&cluster)?;
-    let relay = Relay::start(cluster.nodes[0].port, Consistency::Linearizable)?;
+    let cluster = cluster.start_ready()?;
+    let texts = commit_texts(Program::Documents, &cluster)?;
+    let relay = Relay::start(cluster.nodes[0].http_port, Consistency::Linearizable)?;
 
     let query = |id| json!({"Get": {"id": id}});
     check_answers(relay.address, &texts, query, |answer| &answer["document"])?;
@@ -76,11 +77,11 @@ pub(crate) fn query_released_server(report: &Report, documents: &Path) -> Result
 }
 
 /// Stores a different text under each of the keys 1, 2 and so on. Together, the texts exceed the buffers of nginx.
-fn commit_texts(cluster: &Cluster) -> Result<Vec<String>> {
+fn commit_texts(program: Program, cluster: &Cluster) -> Result<Vec<String>> {
     let texts: Vec<_> = (1..=QUERIES_PER_BURST)
         .map(|key| format!("text {key}\n").repeat(100))
         .collect();
-    cluster.commit(&texts)?;
+    program.commit(cluster, &texts)?;
     Ok(texts)
 }
 

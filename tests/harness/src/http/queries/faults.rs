@@ -4,12 +4,13 @@
 use std::{panic, thread};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use processes::Cluster;
 use raft_actor::Consistency;
 
 use super::load::Load;
 use super::relay::Relay;
 use crate::api::linear::{check_history, save_history};
-use crate::http::cluster::{Cluster, Program};
+use crate::http::cluster::Program;
 use crate::http::eventually;
 use crate::http::network::Network;
 use crate::linear::{Operation, Outcome};
@@ -60,23 +61,18 @@ fn record_history(
     fault_count: usize,
     random: &mut Random,
 ) -> Result<Vec<Operation>> {
-    let mut cluster = Cluster::new(
-        Program::Documents,
-        &report.dir().join(name),
-        NODE_COUNT,
-        &[],
-    )?;
+    let mut cluster = Program::Documents.cluster(&report.dir().join(name), NODE_COUNT, &[])?;
     let network = Network::install(&mut cluster)?;
     let relays = cluster
         .nodes
         .iter()
-        .map(|node| Relay::start(node.port, consistency))
+        .map(|node| Relay::start(node.http_port, consistency))
         .collect::<Result<Vec<_>>>()?;
     let addresses: Vec<_> = relays.iter().map(|relay| relay.address).collect();
 
     let load = Load::new(Random::new(random.next_u64()));
     let mut scenario = Scenario {
-        cluster: cluster.start()?,
+        cluster: cluster.start_ready()?,
         network,
         relays: &relays,
         load: &load,
@@ -144,7 +140,7 @@ impl Scenario<'_> {
 
         let node = &mut self.cluster.nodes[place];
         node.start()?;
-        node.wait_for("/readyz")
+        node.wait_until_ready()
     }
 
     fn wait_for_writes(&self) -> Result<()> {
