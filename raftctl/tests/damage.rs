@@ -9,14 +9,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raft_actor::monitoring::{HealthWarning, NodeResources, NotReady};
-use raft_actor::testing::{Rng, TestCluster};
+use raft_actor::testing::Rng;
 use raft_actor::{Config, NodeId, SnapshotPolicy};
 use raft_http::{Access, Api, HttpConfig, Server};
 use raft_sqlite::rusqlite::{self, OpenFlags};
 use raft_sqlite::{Connection, Db, Migration};
+use test_cluster::Cluster;
 use test_support::asynchronous::{in_time, wait_until};
-
-use crate::common::patient;
 
 const PAGE_BYTES: usize = 4096;
 const SCHEMA: &str = "
@@ -51,21 +50,22 @@ fn saved_databases(data_dir: &Path) -> Vec<String> {
         .collect()
 }
 
-struct Node {
+/// A node with a database and a server.
+struct Replica {
     id: NodeId,
     db: Db,
     server: Server,
     file: PathBuf,
 }
 
-impl Node {
+impl Replica {
     async fn start(config: Config) -> Self {
         let policy = SnapshotPolicy {
             every_entries: 10,
             every_bytes: 0,
             margin_entries: 0,
         };
-        let config = patient(config).snapshots(policy).keep_log(Duration::ZERO);
+        let config = config.snapshots(policy).keep_log(Duration::ZERO);
         let db = Db::start(config).await.unwrap();
         let http = HttpConfig::new("127.0.0.1:0").access(Access::new().allow_sql(true));
         let server = raft_http::serve(http, db.raft(), Api::new()).await;
@@ -193,13 +193,13 @@ fn flip(file: &Path, offset: usize, bit: u8) {
 }
 
 /// Three nodes whose logs are compacted, so that a new node needs a snapshot.
-struct Cluster {
+struct Replicas {
     /// The first node leads, unless a busy machine has caused an election.
-    nodes: Vec<Node>,
-    places: TestCluster,
+    nodes: Vec<Replica>,
+    cluster: Cluster,
 }
 
-impl Cluster {
+impl Replicas {
     async fn start() -> Self {
         Self::start_with(|config| config).await
     }
@@ -210,21 +210,21 @@ impl Cluster {
     }
 
     async fn start_with(configure: fn(Config) -> Config) -> Self {
-        let places = TestCluster::new(3).unwrap();
+        let cluster = Cluster::in_folders(3);
         let mut nodes = Vec::new();
-        for config in places.configs() {
-            nodes.push(Node::start(configure(config)).await);
+        for config in cluster.configs() {
+            nodes.push(Replica::start(configure(config)).await);
         }
-        let mut cluster = Self { nodes, places };
+        let mut replicas = Self { nodes, cluster };
         let migrations = [Migration::new("users", SCHEMA)];
-        cluster.nodes[0].db.migrate(&migrations).await.unwrap();
-        for node in &mut cluster.nodes {
+        replicas.nodes[0].db.migrate(&migrations).await.unwrap();
+        for node in &mut replicas.nodes {
             node.file = node.db.file().await.unwrap();
         }
-        cluster.wait_for_checkpoints().await;
-        let leader = cluster.nodes[0].db.raft().status().await.unwrap().leader;
-        cluster.nodes.sort_by_key(|it| Some(it.id) != leader);
-        cluster
+        replicas.wait_for_checkpoints().await;
+        let leader = replicas.nodes[0].db.raft().status().await.unwrap().leader;
+        replicas.nodes.sort_by_key(|it| Some(it.id) != leader);
+        replicas
     }
 
     /// Writes until each node has compacted the entries that it has now.
@@ -242,11 +242,9 @@ impl Cluster {
         }
     }
 
-    async fn join(&self) -> Node {
-        let id = NodeId(4);
-        let members = [1, 2, 3].map(|id| self.places.address(NodeId(id)));
-        let config = Config::at(self.places.address(id)).data_dir(self.places.data_dir(id));
-        Node::start(config.join(members)).await
+    async fn join(&self) -> Replica {
+        let members = self.cluster.ids().map(|id| self.cluster.address(id));
+        Replica::start(self.cluster.config_without_id(4).join(members)).await
     }
 
     /// Runs `raftctl` with the URLs of all nodes, in their order. Returns its exit code and its output.
@@ -289,7 +287,7 @@ impl Cluster {
         wait_until("a comparison", async || raft.compare().await.is_ok()).await;
     }
 
-    async fn stop(self, joined: Option<Node>) {
+    async fn stop(self, joined: Option<Replica>) {
         for node in self.nodes.iter().chain(&joined) {
             let _ = node.db.raft().shutdown().await;
         }
@@ -297,15 +295,15 @@ impl Cluster {
 }
 
 async fn flip_compare_back_up_replace_and_write(kind: &str, victim: usize, rng: &mut Rng) {
-    let mut cluster = Cluster::without_checksums().await;
-    cluster.nodes.swap(0, victim);
-    let [victim, intact, other] = [0, 1, 2].map(|place| &cluster.nodes[place]);
+    let mut replicas = Replicas::without_checksums().await;
+    replicas.nodes.swap(0, victim);
+    let [victim, intact, other] = [0, 1, 2].map(|place| &replicas.nodes[place]);
     let expected = intact.content().await;
     assert!(expected.starts_with("okCREATE") && victim.content().await == expected);
     victim.damage_at_random(kind, rng).await;
     let is_harmless = content(&victim.file) == expected;
 
-    cluster.compare().await;
+    replicas.compare().await;
     // If one node's fingerprint arrives late, the other two first see a tie, in which any node may give the backup.
     let blames_victim = |warning: &HealthWarning| match warning {
         HealthWarning::ReplicasDiffer { is_in_minority, .. } => *is_in_minority,
@@ -319,8 +317,8 @@ async fn flip_compare_back_up_replace_and_write(kind: &str, victim: usize, rng: 
         is_harmless || report.is_none_or(|it| it.resources.is_some_and(is_blamed))
     })
     .await;
-    assert!(cluster.backup().await.0 == expected);
-    let new = cluster.join().await;
+    assert!(replicas.backup().await.0 == expected);
+    let new = replicas.join().await;
     assert!(new.content().await == expected);
 
     for sql in [
@@ -338,47 +336,57 @@ async fn flip_compare_back_up_replace_and_write(kind: &str, victim: usize, rng: 
     for node in [intact, other, &new] {
         assert!(node.content().await == expected && node.damage().await.is_none());
     }
-    cluster.stop(Some(new)).await;
+    replicas.stop(Some(new)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_index_on_the_leader_reaches_no_backup_and_no_new_node() {
-    let cluster = Cluster::without_checksums().await;
-    let expected = cluster.nodes[0].content().await;
-    cluster.nodes[0].damage_index().await;
-    let new = cluster.join().await;
+    let replicas = Replicas::without_checksums().await;
+    let expected = replicas.nodes[0].content().await;
+    replicas.nodes[0].damage_index().await;
+    let new = replicas.join().await;
     assert!(new.content().await == expected);
-    assert!(cluster.backup().await.0 == expected);
-    cluster.compare().await;
-    assert!(cluster.nodes[0].wait_for_damage().await.contains("REINDEX"));
-    cluster.stop(Some(new)).await;
+    assert!(replicas.backup().await.0 == expected);
+    replicas.compare().await;
+    assert!(
+        replicas.nodes[0]
+            .wait_for_damage()
+            .await
+            .contains("REINDEX")
+    );
+    replicas.stop(Some(new)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_comparison_that_meets_a_malformed_page_makes_the_status_show_it() {
-    let cluster = Cluster::without_checksums().await;
-    cluster.nodes[1].damage_page_header().await;
-    cluster.compare().await;
-    assert!(cluster.nodes[1].wait_for_damage().await.contains("--trust"));
+    let replicas = Replicas::without_checksums().await;
+    replicas.nodes[1].damage_page_header().await;
+    replicas.compare().await;
+    assert!(
+        replicas.nodes[1]
+            .wait_for_damage()
+            .await
+            .contains("--trust")
+    );
     wait_until("the status", async || {
-        let (code, output) = cluster.raftctl(&["status"]).await;
+        let (code, output) = replicas.raftctl(&["status"]).await;
         code == 3 && output.contains("has damaged data")
     })
     .await;
 
-    let url = cluster.nodes[0].server.url();
-    let id = cluster.nodes[1].id.0;
+    let url = replicas.nodes[0].server.url();
+    let id = replicas.nodes[1].id.0;
     tokio::task::block_in_place(|| {
         crate::conditions::expect_condition(url, id, "damaged", "damaged")
     });
-    cluster.stop(None).await;
+    replicas.stop(None).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_query_and_a_programs_backup_report_the_damage_that_they_meet() {
-    let cluster = Cluster::without_checksums().await;
+    let replicas = Replicas::without_checksums().await;
     let folder = tempfile::tempdir().unwrap();
-    let [first, second, _] = [0, 1, 2].map(|place| &cluster.nodes[place]);
+    let [first, second, _] = [0, 1, 2].map(|place| &replicas.nodes[place]);
     first.damage_page_header().await;
     let read = first.db.query("SELECT photo FROM users", [], |_| Ok(()));
     read.await.unwrap_err();
@@ -392,7 +400,7 @@ async fn a_query_and_a_programs_backup_report_the_damage_that_they_meet() {
         .unwrap_err();
     assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
     second.wait_for_damage().await;
-    cluster.stop(None).await;
+    replicas.stop(None).await;
 }
 
 /// Returns the place of a byte in the first photo. No index has that value.
@@ -407,18 +415,19 @@ fn place_in_photo(file: &Path) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_changed_value_is_an_error_reaches_no_backup_and_is_repaired() {
-    let mut cluster = Cluster::start().await;
-    let expected = cluster.nodes[0].content().await;
+    let mut replicas = Replicas::start().await;
+    let expected = replicas.nodes[0].content().await;
 
     // Only the node may empty the WAL of a database with checksums, and a stop does that.
-    let victim = cluster.nodes.remove(0);
+    let victim = replicas.nodes.remove(0);
     victim.db.raft().shutdown().await.unwrap();
     flip(&victim.file, place_in_photo(&victim.file), 0);
-    cluster
-        .nodes
-        .insert(0, Node::start(cluster.places.config(victim.id)).await);
+    replicas.nodes.insert(
+        0,
+        Replica::start(replicas.cluster.config(victim.id.0)).await,
+    );
 
-    let [victim, intact] = [0, 1].map(|place| &cluster.nodes[place]);
+    let [victim, intact] = [0, 1].map(|place| &replicas.nodes[place]);
     let stale = victim.db.stale();
     let read = stale.query("SELECT hex(photo) FROM users", [], |_| Ok(()));
     assert!(
@@ -428,11 +437,11 @@ async fn a_changed_value_is_an_error_reaches_no_backup_and_is_repaired() {
             .contains("wrong checksum")
     );
     assert!(victim.wait_for_damage().await.contains("--trust"));
-    assert!(cluster.backup().await.0 == expected);
+    assert!(replicas.backup().await.0 == expected);
 
     let trust = ["compare", "--trust", &intact.id.to_string(), "--yes"].map(str::to_owned);
     wait_until("the repair", async || {
-        cluster
+        replicas
             .raftctl(&trust.each_ref().map(String::as_str))
             .await
             .0
@@ -449,14 +458,14 @@ async fn a_changed_value_is_an_error_reaches_no_backup_and_is_repaired() {
             .with_file_name("db-checksums")
             .exists()
     );
-    cluster.stop(None).await;
+    replicas.stop(None).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_an_operator_reads_a_database_that_is_in_the_minority() {
     const NAME: &str = "SELECT name FROM users WHERE id = 1";
-    let cluster = Cluster::start().await;
-    let victim = &cluster.nodes[0];
+    let replicas = Replicas::start().await;
+    let victim = &replicas.nodes[0];
     let tool = Connection::open(&victim.file).unwrap();
     tool.execute_batch(
         "PRAGMA busy_timeout = 60000; PRAGMA wal_autocheckpoint = 0; UPDATE users SET name = 'edited' WHERE id = 1",
@@ -465,7 +474,7 @@ async fn only_an_operator_reads_a_database_that_is_in_the_minority() {
     drop(tool);
 
     wait_until("the verdict", async || {
-        cluster.compare().await;
+        replicas.compare().await;
         victim.db.raft().health().await.unwrap().why == Some(NotReady::Outvoted)
     })
     .await;
@@ -481,7 +490,7 @@ async fn only_an_operator_reads_a_database_that_is_in_the_minority() {
     let migrations = [Migration::new("users", SCHEMA)];
     assert_eq!(in_time(victim.db.migrate(&migrations)).await.unwrap(), 0);
 
-    let (code, output) = cluster.raftctl(&["sql", NAME]).await;
+    let (code, output) = replicas.raftctl(&["sql", NAME]).await;
     assert!(code == 0 && output.contains("user 0001"), "{output}");
     for flags in [&[][..], &["--stale"]] {
         let args = [&["--node", victim.server.url(), "sql", NAME], flags].concat();
@@ -489,7 +498,7 @@ async fn only_an_operator_reads_a_database_that_is_in_the_minority() {
         assert!(code == 0 && output.contains("edited"), "{output}{warning}");
         assert!(warning.contains("the replicas differ"), "{warning}");
     }
-    cluster.stop(None).await;
+    replicas.stop(None).await;
 }
 
 mod slow {
@@ -517,60 +526,60 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "slow"]
     async fn a_wrong_index_on_all_nodes_stops_nothing_and_reindex_repairs_it() {
-        let cluster = Cluster::without_checksums().await;
+        let replicas = Replicas::without_checksums().await;
         let folder = tempfile::tempdir().unwrap();
-        let expected = cluster.nodes[0].content().await;
-        for node in &cluster.nodes {
+        let expected = replicas.nodes[0].content().await;
+        for node in &replicas.nodes {
             node.damage_index().await;
         }
-        cluster.compare().await;
-        for node in &cluster.nodes {
+        replicas.compare().await;
+        for node in &replicas.nodes {
             assert!(node.wait_for_damage().await.contains("REINDEX"));
         }
-        cluster.wait_for_checkpoints().await;
-        let (content, output) = cluster.backup().await;
+        replicas.wait_for_checkpoints().await;
+        let (content, output) = replicas.backup().await;
         assert!(
             content.contains("by_name") && output.contains("may contain the damage"),
             "{output}"
         );
-        cluster.nodes[1]
+        replicas.nodes[1]
             .db
             .backup(folder.path().join("db"))
             .await
             .unwrap();
-        let new = cluster.join().await;
+        let new = replicas.join().await;
         assert!(new.content().await == content);
 
         new.db.execute("REINDEX", []).await.unwrap();
-        cluster.compare().await;
-        for node in cluster.nodes.iter().chain([&new]) {
+        replicas.compare().await;
+        for node in replicas.nodes.iter().chain([&new]) {
             wait_until("no warning", async || node.damage().await.is_none()).await;
             assert!(node.content().await == expected);
         }
-        cluster.stop(Some(new)).await;
+        replicas.stop(Some(new)).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "slow"]
     async fn with_a_malformed_page_on_all_nodes_a_backup_and_a_snapshot_go_ahead() {
-        let cluster = Cluster::without_checksums().await;
-        for node in &cluster.nodes {
+        let replicas = Replicas::without_checksums().await;
+        for node in &replicas.nodes {
             node.damage_page_header().await;
         }
-        let (content, output) = cluster.backup().await;
+        let (content, output) = replicas.backup().await;
         assert!(output.contains("may contain the damage"), "{output}");
-        let new = cluster.join().await;
+        let new = replicas.join().await;
         assert_eq!(new.content().await, content);
-        cluster.stop(Some(new)).await;
+        replicas.stop(Some(new)).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "slow"]
     async fn a_rebuild_waits_for_its_disk_and_continues_after_a_restart() {
-        let mut cluster = Cluster::without_checksums().await;
-        let victim = cluster.nodes.remove(2);
-        let raft = cluster.nodes[0].db.raft();
-        let folder = cluster.places.data_dir(victim.id);
+        let mut replicas = Replicas::without_checksums().await;
+        let victim = replicas.nodes.remove(2);
+        let raft = replicas.nodes[0].db.raft();
+        let folder = replicas.cluster.data_dir(victim.id.0);
         victim.damage_index().await;
         let damaged = content(&victim.file);
         // The trial of the snapshot cannot create its folder.
@@ -590,7 +599,7 @@ mod slow {
                 .iter()
                 .any(|it| matches!(it, HealthWarning::Outvoted { .. }))
             {
-                drop(raft.trust(cluster.nodes[0].id).await);
+                drop(raft.trust(replicas.nodes[0].id).await);
             }
             warnings.iter().any(has_failed)
         })
@@ -599,38 +608,38 @@ mod slow {
         assert!(content(&victim.file) == damaged);
 
         fs::remove_file(folder.join("state/trial")).unwrap();
-        let config = cluster.places.configs().remove(victim.id.0 as usize - 1);
-        let rebuilt = Node::start(config).await;
-        assert!(rebuilt.content().await == cluster.nodes[0].content().await);
+        let config = replicas.cluster.config(victim.id.0);
+        let rebuilt = Replica::start(config).await;
+        assert!(rebuilt.content().await == replicas.nodes[0].content().await);
         assert!(saved_databases(&folder) == [damaged]);
-        cluster.stop(Some(rebuilt)).await;
+        replicas.stop(Some(rebuilt)).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "slow"]
     async fn a_node_that_is_far_behind_saves_its_database_before_it_takes_a_damaged_one() {
-        let mut cluster = Cluster::without_checksums().await;
-        let behind = cluster.nodes.remove(2);
+        let mut replicas = Replicas::without_checksums().await;
+        let behind = replicas.nodes.remove(2);
         let intact = behind.content().await;
         behind.db.raft().shutdown().await.unwrap();
-        for node in &cluster.nodes {
+        for node in &replicas.nodes {
             node.damage_index().await;
         }
-        cluster.wait_for_checkpoints().await;
-        let raft = cluster.nodes[0].db.raft();
+        replicas.wait_for_checkpoints().await;
+        let raft = replicas.nodes[0].db.raft();
         wait_until("a comparison", async || raft.compare().await.is_ok()).await;
-        let config = cluster.places.configs().remove(behind.id.0 as usize - 1);
-        let returned = Node::start(config).await;
+        let config = replicas.cluster.config(behind.id.0);
+        let returned = Replica::start(config).await;
         assert!(returned.content().await != intact);
-        assert!(saved_databases(&cluster.places.data_dir(behind.id)) == [intact]);
-        cluster.stop(Some(returned)).await;
+        assert!(saved_databases(&replicas.cluster.data_dir(behind.id.0)) == [intact]);
+        replicas.stop(Some(returned)).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "slow"]
     async fn trust_rebuilds_a_damaged_database_even_after_a_command_has_failed_on_it() {
-        let cluster = Cluster::without_checksums().await;
-        let [halted, intact, damaged] = [0, 1, 2].map(|place| &cluster.nodes[place]);
+        let replicas = Replicas::without_checksums().await;
+        let [halted, intact, damaged] = [0, 1, 2].map(|place| &replicas.nodes[place]);
         halted.damage_index().await;
         intact
             .db
@@ -641,27 +650,27 @@ mod slow {
         damaged.damage_page_header().await;
         let states = [halted, damaged].map(|it| content(&it.file));
 
-        let (code, output) = cluster
+        let (code, output) = replicas
             .raftctl(&["compare", "--trust", &damaged.id.to_string(), "--yes"])
             .await;
         assert!(code == 1 && output.contains("cannot trust"), "{output}");
-        let (code, output) = cluster
+        let (code, output) = replicas
             .raftctl(&["compare", "--trust", &intact.id.to_string(), "--yes"])
             .await;
         assert!(code == 0 && output.contains("are equal"), "{output}");
         let expected = intact.content().await;
         for (node, state) in [halted, damaged].into_iter().zip(states) {
             assert!(node.content().await == expected && node.damage().await.is_none());
-            assert!(saved_databases(&cluster.places.data_dir(node.id)) == [state]);
+            assert!(saved_databases(&replicas.cluster.data_dir(node.id.0)) == [state]);
         }
-        cluster.stop(None).await;
+        replicas.stop(None).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "slow"]
     async fn nodes_that_know_of_their_damage_do_not_outvote_the_intact_one() {
-        let cluster = Cluster::without_checksums().await;
-        let [intact, damaged @ ..] = [0, 1, 2].map(|place| &cluster.nodes[place]);
+        let replicas = Replicas::without_checksums().await;
+        let [intact, damaged @ ..] = [0, 1, 2].map(|place| &replicas.nodes[place]);
 
         for node in damaged {
             node.damage_index().await;
@@ -694,16 +703,16 @@ mod slow {
         .await;
 
         assert!(intact.content().await.starts_with("okCREATE"));
-        cluster.stop(None).await;
+        replicas.stop(None).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "slow"]
     async fn a_backup_comes_from_the_next_node_if_the_first_one_is_damaged() {
-        let cluster = Cluster::without_checksums().await;
-        let expected = cluster.nodes[0].content().await;
-        cluster.nodes[0].damage_page_header().await;
-        let (content, output) = cluster.backup().await;
+        let replicas = Replicas::without_checksums().await;
+        let expected = replicas.nodes[0].content().await;
+        replicas.nodes[0].damage_page_header().await;
+        let (content, output) = replicas.backup().await;
         assert!(
             content == expected && !output.contains("may contain"),
             "{output}"
@@ -711,6 +720,6 @@ mod slow {
         let is_failure =
             |line: &str| line.contains("damaged") && line.contains("No file was written");
         assert!(!output.lines().any(is_failure), "{output}");
-        cluster.stop(None).await;
+        replicas.stop(None).await;
     }
 }

@@ -4,16 +4,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::{fs, io};
 
-use crate::common::{patient, told};
-use raft_actor::testing::TestCluster;
+use crate::common::told;
 use raft_actor::{
-    ApplyError, Consistency, EntryContext, Fatal, FingerprintWriter, NodeId, Raft, SnapshotCheck,
+    ApplyError, Consistency, EntryContext, Fatal, FingerprintWriter, Raft, SnapshotCheck,
     SnapshotWriter, StateMachine,
 };
 use serde_json::Value;
+use test_cluster::Cluster;
 use tokio::sync::Semaphore;
-
-const NODE: NodeId = NodeId(1);
 
 /// Appends each command to a text, which is also the snapshot.
 #[derive(Default)]
@@ -80,22 +78,21 @@ impl StateMachine for Text {
     }
 }
 
-struct Node {
+/// A node whose state is a text, and a folder for its backups.
+struct Source {
     raft: Raft,
     controls: Arc<Controls>,
-    cluster: TestCluster,
+    cluster: Cluster,
     temp: tempfile::TempDir,
 }
 
-impl Node {
+impl Source {
     async fn start() -> Self {
-        let cluster = TestCluster::new(1).unwrap();
+        let cluster = Cluster::in_folders(1);
         let machine = Text::default();
         Self {
             controls: Arc::clone(&machine.controls),
-            raft: Raft::start_with(patient(cluster.config(NODE)), machine)
-                .await
-                .unwrap(),
+            raft: cluster.handle_with(1, machine).await,
             cluster,
             temp: tempfile::tempdir().unwrap(),
         }
@@ -144,9 +141,9 @@ fn assert_refused(source: &Path, why: &str) {
 
 #[tokio::test]
 async fn every_kind_of_source_gives_the_same_bytes() {
-    let node = Node::start().await;
+    let node = Source::start().await;
     let state = "0123456789".repeat(60_000);
-    let dir = node.cluster.data_dir(NODE);
+    let dir = node.cluster.data_dir(1);
     node.append(&state).await;
     assert_refused(&dir, "has no snapshot. To get one, start the node");
     let last = node.raft.take_snapshot().await.unwrap();
@@ -214,7 +211,7 @@ async fn every_kind_of_source_gives_the_same_bytes() {
 
 #[tokio::test]
 async fn nothing_is_extracted_beside_the_wal_of_another_database() {
-    let node = Node::start().await;
+    let node = Source::start().await;
     node.append("new").await;
     let backup = node.backup("backup", Consistency::Linearizable).await;
     fs::write(node.path("app.db-wal"), "old").unwrap();
@@ -225,11 +222,11 @@ async fn nothing_is_extracted_beside_the_wal_of_another_database() {
 
 #[tokio::test]
 async fn the_error_for_a_file_of_another_kind_names_the_right_command() {
-    let node = Node::start().await;
+    let node = Source::start().await;
     node.append("a").await;
     let backup = node.backup("backup", Consistency::Linearizable).await;
     node.raft.shutdown().await.unwrap();
-    let dir = node.cluster.data_dir(NODE);
+    let dir = node.cluster.data_dir(1);
     let [export, sqlite, other, cut, to] =
         ["export", "sqlite", "other", "cut", "to"].map(|name| node.path(name));
     told(&["snapshot", "export", arg(&dir), "--to", arg(&export)]);
@@ -262,14 +259,9 @@ async fn the_error_for_a_file_of_another_kind_names_the_right_command() {
 
 #[tokio::test]
 async fn a_program_without_a_state_machine_has_only_its_log() {
-    let cluster = TestCluster::new(1)
-        .unwrap()
-        .configure(patient)
-        .start()
-        .await
-        .unwrap();
-    let raft = cluster.node(NODE);
-    let dir = cluster.data_dir(NODE);
+    let cluster = Cluster::in_folders(1).run().await;
+    let raft = cluster.raft(1);
+    let dir = cluster.data_dir(1);
     raft.propose("hello").await.unwrap();
     raft.open_backup(Consistency::Linearizable).await.unwrap();
     assert_refused(&dir, "has no snapshot");
@@ -279,7 +271,7 @@ async fn a_program_without_a_state_machine_has_only_its_log() {
 
 #[tokio::test]
 async fn a_backup_has_a_snapshot_with_all_acknowledged_commands() {
-    let node = Node::start().await;
+    let node = Source::start().await;
     node.append("a").await;
     assert_eq!(
         extract(&node.backup("1", Consistency::Linearizable).await).0,
@@ -311,7 +303,7 @@ async fn a_backup_has_a_snapshot_with_all_acknowledged_commands() {
 
 #[tokio::test]
 async fn a_backup_has_the_log_if_the_state_machine_fails_to_take_a_snapshot() {
-    let node = Node::start().await;
+    let node = Source::start().await;
     node.append("a").await;
     node.raft.take_snapshot().await.unwrap();
     node.append("b").await;

@@ -6,10 +6,10 @@ use std::sync::Mutex;
 
 use crate::common::told;
 use crate::conditions::expect_condition;
-use raft_actor::testing::TestCluster;
 use raft_actor::{
-    ApplyError, DiskStateMachine, EntryContext, Fatal, NodeId, OnDisk, Raft, Record, SnapshotWriter,
+    ApplyError, DiskStateMachine, EntryContext, Fatal, OnDisk, Raft, Record, SnapshotWriter,
 };
+use test_cluster::Cluster;
 use test_support::http::exchange;
 use test_support::{TIMEOUT, wait_for};
 
@@ -56,8 +56,8 @@ impl DiskStateMachine for Empty {
 #[test]
 fn the_status_and_readyz_name_a_locked_database() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let places = TestCluster::new(1).unwrap();
-    let config = places.config(NodeId(1)).propose_timeout(TIMEOUT);
+    let places = Cluster::in_folders(1);
+    let config = places.config(1);
     let start = Raft::start_with(config, OnDisk::with(Empty::open));
     let raft = runtime.block_on(start).unwrap();
     let serve = raft_http::serve("127.0.0.1:0", &raft, raft_http::Api::new());

@@ -7,7 +7,8 @@ use raft_sqlite::rusqlite::types::Value;
 use raft_sqlite::{Connection, Db, Migration};
 use tempfile::TempDir;
 
-use crate::sql::Node;
+use crate::common::block_on;
+use crate::sql::start_open_node;
 
 const MANUAL: &str = include_str!("../../docs/undo.md");
 const SCHEMA: &str = r#"
@@ -62,21 +63,21 @@ fn values(db: &Connection, sql: &str) -> Vec<Vec<Value>> {
 /// A node on which a mistake was made, and a folder whose `lost.db` has the state before the mistake.
 struct Incident {
     db: Db,
-    node: Node,
+    node: test_cluster::Cluster,
     folder: TempDir,
 }
 
 impl Incident {
     fn new(schema: &'static str, mistake: &[&str]) -> Self {
-        let node = Node::open();
+        let node = start_open_node();
         let folder = tempfile::tempdir().unwrap();
-        let db: Db = Db::new(node.raft.clone());
+        let db: Db = Db::new(node.raft(1));
         let migrations = [
             Migration::new("t", crate::sql::SCHEMA),
             Migration::new("schema", schema),
         ];
 
-        node.runtime.block_on(async {
+        block_on(async {
             db.migrate(&migrations).await.unwrap();
             db.backup(folder.path().join("lost.db")).await.unwrap();
             for sql in mistake {
@@ -92,7 +93,7 @@ impl Incident {
 
     fn live(&self, sql: &'static str) -> Vec<Vec<Value>> {
         let read = self.db.read(move |db| Ok(values(db, sql)));
-        self.node.runtime.block_on(read).unwrap()
+        block_on(read).unwrap()
     }
 
     /// Runs shell commands, and checks their exit code and that their output contains `text`.
@@ -106,7 +107,7 @@ impl Incident {
                 "-c",
                 &format!("PATH={scripts:?}:{programs:?}:$PATH\n{commands}"),
             ])
-            .env("RAFTCTL_NODE", self.node.server.url())
+            .env("RAFTCTL_NODE", self.node.url(1))
             .current_dir(&self.folder);
 
         let ended = processes::run("the recipe", shell, Duration::from_secs(300)).unwrap();

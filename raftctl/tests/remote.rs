@@ -9,10 +9,9 @@ mod cursors;
 mod secret;
 mod shorten_log;
 
-use crate::common::{patient, run, told};
+use crate::common::{block_on, patient, run, told};
 use processes::{Capture, Process, Signal};
 use raft_actor::members::Role;
-use raft_actor::testing::TestCluster;
 use raft_actor::{
     Config, EntryContext, Fatal, FingerprintWriter, NodeId, Raft, SimpleStateMachine,
 };
@@ -22,6 +21,7 @@ use raft_http::wire::{
 };
 use raft_http::{Access, Api, HttpConfig, Right, Server};
 use serde_json::{Value, json};
+use test_cluster::Cluster;
 use test_support::wait_for;
 use tokio::runtime::Runtime;
 
@@ -30,56 +30,42 @@ const PATIENCE: Duration = test_support::TIMEOUT;
 const LAST: &str = "18446744073709551615";
 const TOKEN: &str = "secret-0123456789abcdef";
 
-/// The nodes 1, 2 and 2^64 - 1, each with a server.
-struct Cluster {
-    runtime: Runtime,
-    nodes: Vec<(Raft, Server)>,
-    places: TestCluster,
+/// Starts three nodes with servers. The third has the id 2^64 - 1.
+fn start_cluster() -> Cluster {
+    let mut cluster = Cluster::in_folders(3);
+    let ids = [1, 2, u64::MAX].map(NodeId);
+    let peers: Vec<_> = (1..)
+        .zip(ids)
+        .map(|(n, id)| (id, cluster.address(n)))
+        .collect();
+
+    for (number, id) in (1..).zip(ids) {
+        let config = patient(Config::new(id))
+            .peers(peers.clone())
+            .cluster_name("shop")
+            .label("zone", "north")
+            .at_library_version(2)
+            .data_dir(cluster.data_dir(number));
+        cluster.adopt(number, block_on(Raft::start(config)).unwrap());
+    }
+    serve_until_healthy(cluster)
 }
 
-impl Cluster {
-    fn start() -> Self {
-        let runtime = Runtime::new().unwrap();
-        let places = TestCluster::new(3).unwrap();
-        let ids = [1, 2, u64::MAX].map(NodeId);
-        let peers: Vec<_> = ids
-            .into_iter()
-            .zip(1..)
-            .map(|(id, n)| (id, places.address(NodeId(n))))
-            .collect();
+fn serve_until_healthy(cluster: Cluster) -> Cluster {
+    let cluster = block_on(cluster.serve(Api::new));
+    cluster.until(&["status"], 0, "One more voter can fail");
+    cluster
+}
 
-        let start = async |id| {
-            let config = patient(Config::new(id))
-                .peers(peers.clone())
-                .cluster_name("shop")
-                .label("zone", "north")
-                .data_dir(places.data_dir(id));
-            let raft = Raft::start(config.at_library_version(2)).await.unwrap();
-            let server = raft_http::serve("127.0.0.1:0", &raft, Api::new())
-                .await
-                .unwrap();
-            (raft, server)
-        };
-        let nodes = ids.map(|id| runtime.block_on(start(id))).into();
-
-        let cluster = Self {
-            runtime,
-            nodes,
-            places,
-        };
-        cluster.until(&["status"], 0, "One more voter can fail");
-        cluster
-    }
-
-    fn url(&self, place: usize) -> &str {
-        self.nodes[place].1.url()
-    }
-
-    fn urls(&self) -> String {
-        [0, 1, 2].map(|place| self.url(place)).join(",")
-    }
-
+trait Operate {
     /// Repeats a command until it has this exit code and prints `text`. Returns the output.
+    fn until(&self, args: &[&str], code: i32, text: &str) -> String;
+    /// Repeats a command until it succeeds, and returns its JSON.
+    fn json(&self, args: &[&str]) -> Value;
+    fn stop(&self, id: u64);
+}
+
+impl Operate for Cluster {
     #[track_caller]
     fn until(&self, args: &[&str], code: i32, text: &str) -> String {
         until(&self.urls(), args, code, text)
@@ -92,14 +78,8 @@ impl Cluster {
         values.next().unwrap().unwrap()
     }
 
-    fn stop(&self, place: usize) {
-        let _ = self.runtime.block_on(self.nodes[place].0.shutdown());
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        (0..self.nodes.len()).for_each(|place| self.stop(place));
+    fn stop(&self, id: u64) {
+        let _ = block_on(self.raft(id).shutdown());
     }
 }
 
@@ -151,7 +131,7 @@ fn response(status: u16, body: &[u8]) -> Vec<u8> {
 
 #[test]
 fn members_and_the_leader_are_changed() {
-    let cluster = Cluster::start();
+    let cluster = start_cluster();
     let member = |place: usize| cluster.json(&["members"])["members"][place].clone();
     assert_eq!(member(2)["id"], LAST);
     cluster.until(&["members"], 0, &format!("\n{LAST}  "));
@@ -183,7 +163,7 @@ fn members_and_the_leader_are_changed() {
 
 #[test]
 fn the_status_shows_the_name_the_labels_and_the_version() {
-    let cluster = Cluster::start();
+    let cluster = start_cluster();
     for text in [
         " (shop), term ",
         "Labels of node 2: zone=north\n",
@@ -200,8 +180,8 @@ fn the_status_shows_the_name_the_labels_and_the_version() {
 
 #[test]
 fn an_address_stands_for_the_id_of_its_member() {
-    let cluster = Cluster::start();
-    let address = cluster.places.address(NodeId(3));
+    let cluster = start_cluster();
+    let address = cluster.address(3);
     for (args, text) in [
         (&["transfer", &address][..], ""),
         (&["priority", &address, "0"], "stays a voter"),
@@ -217,11 +197,11 @@ fn an_address_stands_for_the_id_of_its_member() {
 #[test]
 fn urls_of_different_clusters_are_shown_and_otherwise_refused() {
     let runtime = Runtime::new().unwrap();
-    let places = TestCluster::new(2).unwrap();
-    let nodes = [1, 2].map(NodeId).map(|id| {
+    let places = Cluster::in_folders(2);
+    let nodes = [1, 2].map(|id| {
         runtime.block_on(async {
-            let config = Config::at(places.address(id)).data_dir(places.data_dir(id));
-            let raft = Raft::start(patient(config).lead()).await.unwrap();
+            let config = places.config_without_id(id);
+            let raft = Raft::start(config.lead()).await.unwrap();
             raft.propose("first").await.unwrap();
             let cluster = raft.status().await.unwrap().cluster.unwrap().to_string();
             let access = Access::new().token(TOKEN, [Right::Admin]);
@@ -277,17 +257,14 @@ fn urls_of_different_clusters_are_shown_and_otherwise_refused() {
 
 #[test]
 fn a_stale_backup_comes_from_the_node_with_the_newest_log() {
-    let cluster = Cluster::start();
+    let cluster = start_cluster();
     let folder = tempfile::tempdir().unwrap();
     let file = format!("{}/file", folder.path().display());
-    cluster.stop(0);
     cluster.stop(1);
+    cluster.stop(2);
     cluster.until(&["status", "--json"], 4, "\"leader\":null");
-    let starting = cluster
-        .runtime
-        .block_on(async { Server::bind("127.0.0.1:0") })
-        .unwrap();
-    let urls = format!("{0},{0},{1}", starting.url(), cluster.url(2));
+    let starting = block_on(async { Server::bind("127.0.0.1:0") }).unwrap();
+    let urls = format!("{0},{0},{1}", starting.url(), cluster.url(3));
     until(
         &urls,
         &["backup", &file, "--stale"],
@@ -412,14 +389,13 @@ fn a_node_with_a_damaged_database_cannot_be_trusted() {
 #[test]
 fn a_waiting_node_is_added() {
     let runtime = Runtime::new().unwrap();
-    let places = TestCluster::new(2).unwrap();
-    let config =
-        |id| patient(Config::at(places.address(NodeId(id)))).data_dir(places.data_dir(NodeId(id)));
+    let places = Cluster::in_folders(2);
+    let config = |id| places.config_without_id(id);
     let leader = runtime.block_on(Raft::start(config(1).lead())).unwrap();
     let server = runtime
         .block_on(raft_http::serve("127.0.0.1:0", &leader, Api::new()))
         .unwrap();
-    let address = places.address(NodeId(2));
+    let address = places.address(2);
     let joining = runtime.spawn(Raft::start(config(2).join(Vec::<String>::new())));
     until(server.url(), &["add", &address, "--dry-run"], 0, "Dry run");
     assert!(!joining.is_finished());
@@ -437,7 +413,7 @@ fn a_waiting_node_is_added() {
 
 #[test]
 fn failures_are_named_and_have_exit_codes() {
-    let cluster = Cluster::start();
+    let cluster = start_cluster();
     let output = Capture::in_memory().unwrap();
     let mut watch = processes::command(env!("CARGO_BIN_EXE_raftctl"));
     watch
@@ -454,7 +430,7 @@ fn failures_are_named_and_have_exit_codes() {
     };
     watched("One more voter can fail");
 
-    cluster.stop(0);
+    cluster.stop(1);
     cluster.until(&["status"], 3, "unreachable");
     cluster.until(&["status"], 3, "s ago)");
     watched("unreachable");
@@ -469,15 +445,15 @@ fn failures_are_named_and_have_exit_codes() {
         1,
         &format!(
             "done on 2 of 3 nodes: repeat the command for {}\n",
-            cluster.url(0)
+            cluster.url(1)
         ),
     );
 
-    cluster.stop(1);
+    cluster.stop(2);
     cluster.until(&["status", "--json"], 4, "\"leader\":null");
     // This socket never answers, like a frozen node. If raftctl waited for it, every attempt would take 5 s.
     let frozen = TcpListener::bind("127.0.0.1:0").unwrap();
-    let urls = format!("{},{}", frozen.local_addr().unwrap(), cluster.url(2));
+    let urls = format!("{},{}", frozen.local_addr().unwrap(), cluster.url(3));
     let is_fast = || {
         let started = std::time::Instant::now();
         (told(&["--node", &urls, "status"]).0 == 4 && started.elapsed() < Duration::from_secs(5))
@@ -493,21 +469,21 @@ fn failures_are_named_and_have_exit_codes() {
         &format!("of node {LAST}"),
     );
 
-    cluster.stop(2);
-    cluster.until(&["status"], 1, cluster.url(2));
+    cluster.stop(3);
+    cluster.until(&["status"], 1, cluster.url(3));
     watched("No node answers");
     assert!(!output.text().contains('\x1b'));
 }
 
 #[test]
 fn snapshot_and_upgrade_act_on_each_listed_node() {
-    let cluster = Cluster::start();
+    let cluster = start_cluster();
     let taken = cluster.until(&["snapshot"], 0, "");
     for id in ["1", "2", LAST] {
         assert!(taken.contains(&format!("Node {id} ")), "{taken}");
     }
-    for (raft, _) in &cluster.nodes {
-        assert!(cluster.runtime.block_on(raft.status()).unwrap().snapshot.0 > 0);
+    for id in cluster.ids() {
+        assert!(block_on(cluster.raft(id).status()).unwrap().snapshot.0 > 0);
     }
 
     let warning = format!("Warning from nodes 1, 2, {LAST}: the cluster uses old versions");
@@ -527,15 +503,15 @@ fn assert_upgrade_fails(cluster: &Cluster, urls: &str, cause: &str) {
     let error = until(urls, &["upgrade"], 1, cause);
     assert!(error.contains("has not allowed the switch"), "{error}");
 
-    let versions = cluster.runtime.block_on(cluster.nodes[0].0.versions());
+    let versions = block_on(cluster.raft(1).versions());
     assert!(!versions.unwrap().automatic);
 }
 
 #[test]
 fn an_upgrade_without_the_leader_or_with_a_silent_url_allows_nothing() {
-    let cluster = Cluster::start();
+    let cluster = start_cluster();
     cluster.until(&["demote", "1"], 0, "Done");
-    let status = || cluster.runtime.block_on(cluster.nodes[0].0.status());
+    let status = || block_on(cluster.raft(1).status());
     wait_for(PATIENCE, || {
         (status().unwrap().role != Role::Leader).then_some(())
     })
@@ -544,33 +520,30 @@ fn an_upgrade_without_the_leader_or_with_a_silent_url_allows_nothing() {
     let with_silent = format!("{},{}", cluster.urls(), test_support::free_address());
     thread::scope(|scope| {
         scope.spawn(|| assert_upgrade_fails(&cluster, &with_silent, "leave out its URL"));
-        assert_upgrade_fails(&cluster, cluster.url(0), "none of these nodes leads");
+        assert_upgrade_fails(&cluster, cluster.url(1), "none of these nodes leads");
     });
 }
 
 #[test]
 fn an_upgrade_with_a_missing_member_allows_nothing() {
-    let cluster = Cluster::start();
-    cluster.stop(2);
+    let cluster = start_cluster();
+    cluster.stop(3);
     cluster.until(&["status"], 3, "");
 
-    let running = [cluster.url(0), cluster.url(1)].join(",");
+    let running = [cluster.url(1), cluster.url(2)].join(",");
     assert_upgrade_fails(&cluster, &running, &format!("older program: {LAST}."));
 }
 
 #[test]
 fn a_backup_gets_its_name_only_if_it_is_complete_and_the_name_is_free() {
-    let cluster = Cluster::start();
+    let cluster = start_cluster();
     let folder = tempfile::tempdir().unwrap();
     let [file, restored, other] =
         ["file", "restored", "other"].map(|name| format!("{}/{name}", folder.path().display()));
     let client = raft_http::Client::new(cluster.urls().split(','))
         .unwrap()
         .with_timeout(PATIENCE);
-    cluster
-        .runtime
-        .block_on(client.propose(json!("acknowledged")))
-        .unwrap();
+    block_on(client.propose(json!("acknowledged"))).unwrap();
     cluster.until(&["backup", &file], 0, "Its checksums are correct");
     let good = fs::read(&file).unwrap();
     cluster.until(&["backup", &file], 2, "already exists");
@@ -685,8 +658,8 @@ fn a_change_without_an_answer_has_an_unknown_effect() {
 
 #[test]
 fn the_status_and_an_upgrade_name_the_voters_that_hold_the_switch() {
-    let cluster = Cluster::start();
-    let url = cluster.nodes[0].1.url();
+    let cluster = start_cluster();
+    let url = cluster.url(1);
     until(url, &["transfer", "1"], 0, "");
     until(url, &["status"], 0, "Switch held by: node 1, node 2, node ");
     until(url, &["upgrade"], 1, "these voters hold the switch: 2, ");
@@ -694,7 +667,7 @@ fn the_status_and_an_upgrade_name_the_voters_that_hold_the_switch() {
 
 #[test]
 fn raftctl_authenticates_without_printing_its_token() {
-    let cluster = Cluster::start();
+    let cluster = start_cluster();
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| format!("{}/{name}", folder.path().display());
     let certs = path("");
@@ -716,10 +689,7 @@ fn raftctl_authenticates_without_printing_its_token() {
         .tls(&cert, &key)
         .client_ca(&ca, [Right::Read])
         .access(Access::new().token(TOKEN, [Right::Admin]));
-    let server = cluster
-        .runtime
-        .block_on(raft_http::serve(config, &cluster.nodes[0].0, Api::new()))
-        .unwrap();
+    let server = block_on(raft_http::serve(config, &cluster.raft(1), Api::new())).unwrap();
     let url = server.url();
     fs::write(&token, format!("{TOKEN}\n")).unwrap();
     until(url, &["status"], 2, "--cacert");
@@ -768,7 +738,7 @@ fn raftctl_authenticates_without_printing_its_token() {
     }
 
     // The variables do not affect commands for folders, even if they are invalid.
-    let data = cluster.places.data_dir(NodeId(1)).display().to_string();
+    let data = cluster.data_dir(1).display().to_string();
     for args in [&["members", &data][..], &["backup", &data, &path("copy")]] {
         let ended = run("export RAFTCTL_NODE=@ RAFTCTL_TOKEN_FILE=/nowhere", args);
         assert!(ended.status.success(), "{ended:?}");
@@ -833,30 +803,15 @@ impl SimpleStateMachine for Byte {
 /// Starts the nodes 1, 2 and 3 with these states.
 fn cluster_of(values: [Option<u8>; 3]) -> Cluster {
     let machines = values.map(|value| Byte { value, response: 0 });
-    cluster_with(machines, patient)
+    cluster_with(machines, |config| config)
 }
 
 fn cluster_with(machines: [Byte; 3], configure: fn(Config) -> Config) -> Cluster {
-    let runtime = Runtime::new().unwrap();
-    let places = TestCluster::new(3).unwrap();
-    let start = async |(config, machine)| {
-        let raft = Raft::start_with(configure(config), machine).await.unwrap();
-        let server = raft_http::serve("127.0.0.1:0", &raft, Api::new()).await;
-        (raft, server.unwrap())
-    };
-    let nodes = places
-        .configs()
-        .into_iter()
-        .zip(machines)
-        .map(|it| runtime.block_on(start(it)))
-        .collect();
-    let cluster = Cluster {
-        runtime,
-        nodes,
-        places,
-    };
-    cluster.until(&["status"], 0, "One more voter can fail");
-    cluster
+    let mut cluster = Cluster::in_folders(3).configure(configure);
+    for (id, machine) in (1..).zip(machines) {
+        cluster.adopt(id, block_on(cluster.handle_with(id, machine)));
+    }
+    serve_until_healthy(cluster)
 }
 
 #[test]
@@ -870,7 +825,7 @@ fn a_tie_is_shown_until_a_node_is_trusted() {
         );
     }
     cluster.until(&["remove", "2", "--dry-run"], 1, "the only right state");
-    let file = cluster.places.data_dir(NodeId(9));
+    let file = cluster.data_dir(9);
     cluster.until(
         &["backup", file.to_str().unwrap()],
         0,
@@ -891,13 +846,7 @@ fn a_tie_is_shown_until_a_node_is_trusted() {
     );
     cluster.until(&["status"], 0, "the replicas are equal");
     cluster.until(&["status", "--json"], 0, r#""kind":"outvoted""#);
-    let has_rebuilt = |id| {
-        cluster
-            .places
-            .data_dir(NodeId(id))
-            .join("set-aside")
-            .exists()
-    };
+    let has_rebuilt = |id| cluster.data_dir(id).join("set-aside").exists();
     assert_eq!([1, 2, 3].map(has_rebuilt), [true, false, true]);
 }
 
@@ -911,9 +860,9 @@ fn ignored_responses_fail_no_comparison_and_trust_makes_them_equal() {
         (None, "nothing was compared"),
     ] {
         let machines = [1, 1, 2].map(|response| Byte { value, response });
-        let cluster = cluster_with(machines, |config| patient(config).compare_responses(false));
-        let (raft, _) = &cluster.nodes[0];
-        cluster.runtime.block_on(raft.apply::<Byte>(&())).unwrap();
+        let cluster = cluster_with(machines, |config| config.compare_responses(false));
+        let raft = cluster.raft(1);
+        block_on(raft.apply::<Byte>(&())).unwrap();
 
         let output = cluster.until(&["compare"], 0, summary);
         assert!(output.contains("is off on nodes 1, 2, 3."), "{output}");
@@ -944,7 +893,7 @@ fn a_minority_is_shown_until_a_node_is_trusted() {
     cluster.until(&["members"], 0, "  differs  ");
 
     cluster.until(&["priority", "3", "9"], 0, "");
-    for (_, server) in &cluster.nodes {
+    for server in cluster.servers.values() {
         test_support::wait_until("a prediction that ignores the priority", || {
             let output = until(server.url(), &["transfer", "--dry-run", "--json"], 0, "");
             let prediction: Value = serde_json::from_str(&output).unwrap();
@@ -952,14 +901,9 @@ fn a_minority_is_shown_until_a_node_is_trusted() {
         });
     }
 
-    let urls: Vec<_> = cluster
-        .nodes
-        .iter()
-        .rev()
-        .map(|(_, server)| server.url())
-        .collect();
+    let urls: Vec<_> = cluster.ids().rev().map(|id| cluster.url(id)).collect();
     for (nodes, source) in [(urls.join(","), "2"), (urls[0].to_owned(), "3")] {
-        let file = cluster.places.data_dir(NodeId(9)).with_extension(source);
+        let file = cluster.data_dir(9).with_extension(source);
         let (code, output, errors) =
             crate::common::told(&["--node", &nodes, "backup", file.to_str().unwrap()]);
         assert!(
@@ -980,7 +924,7 @@ fn a_minority_is_shown_until_a_node_is_trusted() {
 fn a_comparison_says_what_it_has_left_out() {
     let cluster = cluster_of([None; 3]);
     cluster.until(&["compare"], 0, "Only the responses were compared");
-    cluster.stop(2);
+    cluster.stop(3);
     cluster.until(&["compare"], 3, "Node 3 was not compared");
-    Cluster::start().until(&["compare"], 1, "no state machine");
+    start_cluster().until(&["compare"], 1, "no state machine");
 }

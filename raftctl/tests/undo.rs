@@ -8,8 +8,7 @@ use raft_actor::{Config, Consistency, LogIndex, SnapshotPolicy};
 use raft_sqlite::{Db, Migration};
 use raft_storage::{MetadataUpdate, StoreKind, notes};
 use serde_json::Value;
-
-use crate::common::patient;
+use test_cluster::patient_unless_alone;
 
 const SCHEMA: &str =
     "CREATE TABLE orders (id INTEGER PRIMARY KEY, item TEXT, token DEFAULT (random()))";
@@ -26,8 +25,7 @@ fn config(dir: &Path, name: &str, n: u16, size: u16) -> Config {
             margin_entries: 120,
         })
         .keep_log(Duration::ZERO);
-    // A single node needs no stable leader, and waits for its election timeout at each start.
-    let config = if size == 1 { config } else { patient(config) };
+    let config = patient_unless_alone(config, size.into());
     // The first read after a restore waits for the replay of 10,000 commands.
     config.propose_timeout(Duration::from_secs(600))
 }

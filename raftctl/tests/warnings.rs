@@ -1,9 +1,9 @@
 //! The handle, the metrics, HTTP and raftctl show the same warnings.
 
-use raft_actor::testing::TestCluster;
-use raft_actor::{EntryContext, NodeId, Raft, SimpleStateMachine};
+use raft_actor::{EntryContext, Raft, SimpleStateMachine};
 use raft_http::{Access, Api, HttpConfig};
 use serde_json::Value;
+use test_cluster::Cluster;
 use test_support::{TIMEOUT, wait_for};
 
 use crate::common::run;
@@ -23,15 +23,11 @@ impl SimpleStateMachine for Empty {
 #[test]
 fn all_views_agree_while_the_state_machine_is_blocked() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let places = TestCluster::new(1).unwrap();
-    let config = places
-        .config(NodeId(1))
-        .at_library_version(2)
-        .propose_timeout(TIMEOUT);
+    let places = Cluster::in_folders(1);
+    let config = places.config(1).at_library_version(2);
     let raft = runtime.block_on(Raft::start_with(config, Empty)).unwrap();
     runtime.block_on(raft.apply::<Empty>(&())).unwrap();
-    let [tokens, saved] =
-        ["tokens", "set-aside/entry-1"].map(|it| places.data_dir(NodeId(1)).join(it));
+    let [tokens, saved] = ["tokens", "set-aside/entry-1"].map(|it| places.data_dir(1).join(it));
     let write_tokens = || std::fs::write(&tokens, format!("read {TOKEN}")).unwrap();
     write_tokens();
     let http = HttpConfig::new("127.0.0.1:0").access(Access::new().token_file(&tokens));

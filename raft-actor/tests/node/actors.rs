@@ -33,7 +33,7 @@ use raft_actor::*;
 use tokio::time::sleep;
 
 use crate::support::{
-    CapturedLogs, Cluster, LIMIT, NEVER, Requests, in_time, wait_for, wait_until,
+    CapturedLogs, Cluster, LIMIT, NEVER, Requests, in_time, quick_stops, wait_for, wait_until,
 };
 use worker::{CURSOR, Fault, Kind, Record, Stop, StreamWorker, Worker};
 
@@ -64,6 +64,13 @@ impl SimpleStateMachine for Delay {
 fn local_node() -> Cluster {
     Cluster::without_sockets(1)
         .configure(Config::current_thread)
+        .start()
+}
+
+/// Like [`local_node`], for a test in which a subscriber outlasts the timeout of a shutdown.
+fn local_node_with_quick_stops() -> Cluster {
+    Cluster::without_sockets(1)
+        .configure(|config| quick_stops(config).current_thread())
         .start()
 }
 

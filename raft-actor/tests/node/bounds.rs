@@ -14,7 +14,7 @@ use raft_actor::{
 
 use crate::support::{
     Adder, Cluster, Command, LIMIT, NEVER, Requests, StalledSubscriber, add_command, copy_folder,
-    in_time, patient, remove_folder_in_use, wait_for,
+    in_time, patient, quick_stops, remove_folder_in_use, wait_for,
 };
 
 const MIB: usize = 1 << 20;
@@ -260,7 +260,9 @@ async fn check_stalled_subscribers(
     step: u64,
 ) {
     let dir = tempfile::tempdir().unwrap();
-    let raft = Raft::start(config_in_dir(dir.path())).await.unwrap();
+    let raft = Raft::start(quick_stops(config_in_dir(dir.path())))
+        .await
+        .unwrap();
     let batch = vec![Propose::new(vec![7; len]); (MIB / len).min(2000)];
     for _ in 0..count / batch.len() {
         let outcomes = raft.propose_batch(batch.clone()).await;

@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use raft_actor::monitoring::HealthWarning;
 use raft_actor::settings::StoreKind;
-use raft_actor::testing::TestCluster;
 use raft_actor::{
     Config, LogIndex, NodeId, OnDisk, Position, Propose, Raft, SnapshotPolicy, SubscriptionEnd,
     Update,
@@ -16,16 +15,14 @@ use raft_actor::{
 
 use crate::support::database::Command::Add;
 use crate::support::database::{Account, FileDb};
-use crate::support::{PatientConfig, in_time, wait_until};
+use crate::support::{Cluster, in_time, wait_until};
 
 const NODE_1: NodeId = NodeId(1);
 /// A command that is easy to find in a file. State machines refuse it.
 const MARKED: &str = "this entry is damaged later";
 
-fn config(cluster: &TestCluster, id: u64, check_rate: Option<u64>) -> Config {
-    let config = cluster
-        .patient_config(NodeId(id))
-        .store(StoreKind::Segments);
+fn config(cluster: &Cluster, id: u64, check_rate: Option<u64>) -> Config {
+    let config = cluster.config(id).store(StoreKind::Segments);
     config.check_bytes_per_second(check_rate)
 }
 
@@ -101,8 +98,8 @@ async fn lead(raft: &Raft) {
 #[tokio::test]
 async fn an_idle_node_finds_and_repairs_damage_and_can_restart() {
     for (is_on_disk, is_in_log) in [(false, false), (false, true), (true, false), (true, true)] {
-        let cluster = TestCluster::new(1).unwrap();
-        let dir = cluster.data_dir(NODE_1);
+        let cluster = Cluster::in_folders(1);
+        let dir = cluster.data_dir(1);
         let config = config(&cluster, 1, Some(1 << 30));
         let start = async || {
             if is_on_disk {
@@ -143,14 +140,14 @@ async fn an_idle_node_finds_and_repairs_damage_and_can_restart() {
 
 #[tokio::test]
 async fn a_subscriber_gets_a_snapshot_instead_of_a_damaged_entry() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let raft = Raft::start_with(config(&cluster, 1, None), Account::default())
         .await
         .unwrap();
     raft.apply::<Account>(&Add(7)).await.unwrap();
     raft.propose(MARKED).await.unwrap_err();
     push_out_of_memory(&raft).await;
-    damage_entry(&cluster.data_dir(NODE_1));
+    damage_entry(&cluster.data_dir(1));
     let mut events = raft.updates(Position::Start).await.unwrap();
     in_time(events.recv_applied()).await.unwrap();
     assert!(matches!(
@@ -162,7 +159,7 @@ async fn a_subscriber_gets_a_snapshot_instead_of_a_damaged_entry() {
 
 #[tokio::test]
 async fn a_leader_replaces_the_damaged_snapshot_that_a_follower_needs() {
-    let cluster = TestCluster::new(3).unwrap();
+    let cluster = Cluster::in_folders(3);
     let policy = SnapshotPolicy {
         margin_entries: 0,
         ..SnapshotPolicy::default()
@@ -190,7 +187,7 @@ async fn a_leader_replaces_the_damaged_snapshot_that_a_follower_needs() {
     })
     .await;
 
-    damage_snapshot(&cluster.data_dir(NODE_1));
+    damage_snapshot(&cluster.data_dir(1));
     let late = start(3).await;
     wait_until("the follower", async || {
         late.read_stale(|it: &Account| it.sum).await.unwrap().value == sum
@@ -218,7 +215,7 @@ async fn start_account(config: Config, is_on_disk: bool) -> Raft {
 }
 
 async fn commits_again_with_the_follower_that_is_behind(needed: Needed, is_on_disk: bool) {
-    let cluster = TestCluster::new(3).unwrap();
+    let cluster = Cluster::in_folders(3);
     let is_in_log = matches!(needed, Needed::Entry | Needed::EntryInSnapshot);
     let policy = SnapshotPolicy {
         margin_entries: if is_in_log { 1000 } else { 0 },
@@ -261,9 +258,9 @@ async fn commits_again_with_the_follower_that_is_behind(needed: Needed, is_on_di
     }
 
     if is_in_log {
-        damage_entry(&cluster.data_dir(NODE_1));
+        damage_entry(&cluster.data_dir(1));
     } else {
-        damage_snapshot(&cluster.data_dir(NODE_1));
+        damage_snapshot(&cluster.data_dir(1));
     }
 
     let late = start(3).await;
@@ -282,7 +279,7 @@ async fn commits_again_with_the_follower_that_is_behind(needed: Needed, is_on_di
     .await;
     // The substitute is deleted together with the damaged snapshot.
     wait_until("one snapshot file", async || {
-        files(&cluster.data_dir(NODE_1), "snapshots").count() == 1
+        files(&cluster.data_dir(1), "snapshots").count() == 1
     })
     .await;
 }
@@ -297,14 +294,14 @@ async fn a_node_with_a_damaged_snapshot_starts_from_its_whole_log() {
     // The header, the content and the trailer of the file.
     let places: [fn(usize) -> usize; 3] = [|_| 20, |len| len - 25, |len| len - 1];
     for (place, is_on_disk) in places.iter().flat_map(|it| [(it, false), (it, true)]) {
-        let cluster = TestCluster::new(1).unwrap();
+        let cluster = Cluster::in_folders(1);
         let start = async |rate| start_account(config(&cluster, 1, rate), is_on_disk).await;
         let raft = start(None).await;
         raft.apply::<Account>(&Add(7)).await.unwrap();
         raft.take_snapshot().await.unwrap();
         raft.apply::<Account>(&Add(2)).await.unwrap();
         raft.shutdown().await.unwrap();
-        let path = files(&cluster.data_dir(NODE_1), "snapshots").max().unwrap();
+        let path = files(&cluster.data_dir(1), "snapshots").max().unwrap();
         flip_bit(&path, place(fs::metadata(&path).unwrap().len() as usize));
 
         let raft = start(Some(1 << 30)).await;
@@ -320,7 +317,7 @@ async fn a_node_with_a_damaged_snapshot_starts_from_its_whole_log() {
 
 #[tokio::test]
 async fn a_node_that_cannot_commit_a_later_entry_does_not_claim_to_heal_its_snapshot() {
-    let cluster = TestCluster::new(2).unwrap();
+    let cluster = Cluster::in_folders(2);
     let start = async |id| {
         let config = config(&cluster, id, Some(1 << 30));
         Raft::start_with(config, Account::default()).await.unwrap()
@@ -331,7 +328,7 @@ async fn a_node_that_cannot_commit_a_later_entry_does_not_claim_to_heal_its_snap
 
     nodes[1].shutdown().await.unwrap();
     nodes[0].take_snapshot().await.unwrap();
-    damage_snapshot(&cluster.data_dir(NODE_1));
+    damage_snapshot(&cluster.data_dir(1));
 
     wait_until("a warning", async || {
         let warnings = nodes[0].health().await.unwrap().warnings;
@@ -354,14 +351,14 @@ async fn a_node_that_cannot_commit_a_later_entry_does_not_claim_to_heal_its_snap
 
 #[tokio::test]
 async fn a_log_without_a_state_machine_is_kept_and_another_node_leads() {
-    let cluster = TestCluster::new(3).unwrap();
+    let cluster = Cluster::in_folders(3);
     let start = async |id| Raft::start(config(&cluster, id, None)).await.unwrap();
     let nodes = join_all([1, 2, 3].map(&start)).await;
     lead(&nodes[0]).await;
     nodes[2].shutdown().await.unwrap();
     let index = nodes[0].propose(MARKED).await.unwrap().index;
     push_out_of_memory(&nodes[0]).await;
-    damage_entry(&cluster.data_dir(NODE_1));
+    damage_entry(&cluster.data_dir(1));
     let first_event = async |raft: &Raft| {
         in_time(raft.updates(Position::Index(index)).await.unwrap().recv()).await
     };
@@ -413,7 +410,7 @@ mod slow {
     #[tokio::test]
     #[ignore = "much data"]
     async fn a_leader_heals_although_its_last_entry_needs_the_follower_that_is_behind() {
-        let cluster = TestCluster::new(3).unwrap();
+        let cluster = Cluster::in_folders(3);
         let start = async |id| {
             Raft::start_with(config(&cluster, id, None), Account::default())
                 .await
@@ -436,7 +433,7 @@ mod slow {
         nodes[1].shutdown().await.unwrap();
         let uncommitted = Propose::new("uncommitted").timeout(Duration::from_millis(50));
         nodes[0].propose(uncommitted).await.unwrap_err();
-        damage_entry(&cluster.data_dir(NODE_1));
+        damage_entry(&cluster.data_dir(1));
 
         let late = start(3).await;
         wait_until("a commit", async || {

@@ -8,17 +8,15 @@ use futures_util::future::join_all;
 use raft_actor::backup::{BackupError, OfflineError};
 use raft_actor::monitoring::HealthWarning;
 use raft_actor::settings::ConfigError;
-use raft_actor::testing::TestCluster;
 use raft_actor::{
-    CommandOutcome, Config, Consistency, MemoryDisk, NodeFailure, NodeId, OnDisk, OpenSession,
-    Position, ProposeError, Raft, SnapshotPolicy, StartError, Update, read_snapshot,
-    write_snapshot,
+    CommandOutcome, Config, Consistency, NodeFailure, NodeId, OnDisk, OpenSession, Position,
+    ProposeError, Raft, SnapshotPolicy, StartError, Update, read_snapshot, write_snapshot,
 };
 use raft_storage::offline;
 
 use crate::support::database::Command::{Add, AddLater};
 use crate::support::database::{Account, FileDb, Probe};
-use crate::support::{PatientConfig, patient, remove_folder_in_use, wait_until};
+use crate::support::{Cluster, remove_folder_in_use, wait_until};
 
 type Disk = OnDisk<FileDb>;
 const NODE_1: NodeId = NodeId(1);
@@ -34,20 +32,16 @@ fn compacting(config: Config) -> Config {
         .keep_log(Duration::ZERO)
 }
 
-async fn start(cluster: &TestCluster, id: u64, probe: &Probe) -> Raft {
+async fn start(cluster: &Cluster, id: u64, probe: &Probe) -> Raft {
     try_start(cluster, id, probe).await.unwrap()
 }
 
-async fn try_start(cluster: &TestCluster, id: u64, probe: &Probe) -> Result<Raft, StartError> {
-    Raft::start_with(
-        compacting(cluster.patient_config(NodeId(id))),
-        probe.machine::<0>(),
-    )
-    .await
+async fn try_start(cluster: &Cluster, id: u64, probe: &Probe) -> Result<Raft, StartError> {
+    Raft::start_with(compacting(cluster.config(id)), probe.machine::<0>()).await
 }
 
 /// Starts three nodes, of which the first one leads.
-async fn start_three(cluster: &TestCluster, probes: &[Probe; 3]) -> Vec<Raft> {
+async fn start_three(cluster: &Cluster, probes: &[Probe; 3]) -> Vec<Raft> {
     let nodes = join_all(
         (1..)
             .zip(probes)
@@ -100,12 +94,12 @@ fn has_checkpoint(dir: &Path) -> bool {
 
 #[tokio::test]
 async fn a_restart_applies_nothing_again_and_keeps_outcomes_and_timers() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let probe = Probe::default();
     let raft = start(&cluster, 1, &probe).await;
     let before = compact(&raft).await;
     raft.shutdown().await.unwrap();
-    let raft = Raft::start_with(cluster.patient_config(NODE_1), Disk::new())
+    let raft = Raft::start_with(cluster.config(1), Disk::new())
         .await
         .unwrap();
     let session = raft.open_session(OpenSession::new()).await.unwrap();
@@ -126,7 +120,7 @@ async fn a_restart_applies_nothing_again_and_keeps_outcomes_and_timers() {
     raft.shutdown().await.unwrap();
 
     let probe = Probe::default();
-    let raft = Raft::start_with(cluster.patient_config(NODE_1), probe.machine::<0>())
+    let raft = Raft::start_with(cluster.config(1), probe.machine::<0>())
         .await
         .unwrap();
     wait_until("the timer", async || sum(&raft).await == before + 1000).await;
@@ -167,7 +161,7 @@ async fn a_restart_applies_nothing_again_and_keeps_outcomes_and_timers() {
 
 #[tokio::test]
 async fn the_log_and_the_records_are_compacted_without_a_snapshot() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let probe = Probe::default();
     let raft = start(&cluster, 1, &probe).await;
     add_ones(&raft, 200).await;
@@ -185,9 +179,9 @@ async fn the_log_and_the_records_are_compacted_without_a_snapshot() {
 
 #[tokio::test]
 async fn idle_sessions_do_not_enlarge_a_record() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let probe = Probe::default();
-    let raft = Raft::start_with(cluster.patient_config(NODE_1), probe.machine::<0>())
+    let raft = Raft::start_with(cluster.config(1), probe.machine::<0>())
         .await
         .unwrap();
     for _ in 0..9 {
@@ -201,7 +195,7 @@ async fn idle_sessions_do_not_enlarge_a_record() {
 #[tokio::test]
 async fn a_disk_error_stops_one_node_and_is_no_refusal() {
     for method in ["begin", "apply", "commit"] {
-        let cluster = TestCluster::new(3).unwrap();
+        let cluster = Cluster::in_folders(3);
         let probes = Default::default();
         let nodes = start_three(&cluster, &probes).await;
         add_ones(&nodes[0], 1).await;
@@ -225,22 +219,21 @@ async fn a_disk_error_stops_one_node_and_is_no_refusal() {
 
 #[tokio::test]
 async fn a_wrong_database_is_rebuilt_or_refused() {
-    let run_alone = async |cluster: &TestCluster, count| {
+    let run_alone = async |cluster: &Cluster, count| {
         let raft = start(cluster, 1, &Probe::default()).await;
         add_ones(&raft, count).await;
         raft.shutdown().await.unwrap();
     };
-    let refusal = async |cluster: &TestCluster, expected: &str| {
+    let refusal = async |cluster: &Cluster, expected: &str| {
         let error = try_start(cluster, 1, &Probe::default()).await.unwrap_err();
         assert!(
             matches!(error, StartError::PersistedState(_)) && error.to_string().contains(expected),
             "{error}"
         );
     };
-    let [cluster, other, compacted, long] = [1; 4].map(|size| TestCluster::new(size).unwrap());
-    let file = |cluster: &TestCluster, number: u32| {
-        cluster.data_dir(NODE_1).join(format!("state/{number}/db"))
-    };
+    let [cluster, other, compacted, long] = [1; 4].map(Cluster::in_folders);
+    let file =
+        |cluster: &Cluster, number: u32| cluster.data_dir(1).join(format!("state/{number}/db"));
     tokio::join!(run_alone(&cluster, 5), run_alone(&other, 2));
     let old = fs::read(file(&cluster, 1)).unwrap();
     let foreign = fs::read(file(&other, 1)).unwrap();
@@ -253,9 +246,7 @@ async fn a_wrong_database_is_rebuilt_or_refused() {
     compact(&raft).await;
     add_ones(&raft, 10).await;
     raft.shutdown().await.unwrap();
-    let raft = Raft::start_with(long.patient_config(NODE_1), Disk::new())
-        .await
-        .unwrap();
+    let raft = Raft::start_with(long.config(1), Disk::new()).await.unwrap();
     add_ones(&raft, 200).await;
     raft.shutdown().await.unwrap();
     fs::copy(file(&compacted, 1), file(&long, 1)).unwrap();
@@ -291,17 +282,14 @@ async fn a_wrong_database_is_rebuilt_or_refused() {
 
 #[tokio::test]
 async fn a_lost_database_is_rebuilt_if_the_log_behind_the_checkpoint_is_whole() {
-    let cluster = TestCluster::new(1).unwrap();
-    let dir = cluster.data_dir(NODE_1);
+    let cluster = Cluster::in_folders(1);
+    let dir = cluster.data_dir(1);
     let start = async |probe: &Probe| {
         let policy = SnapshotPolicy {
             every_entries: 20,
             ..SnapshotPolicy::default()
         };
-        let config = cluster
-            .patient_config(NODE_1)
-            .snapshots(policy)
-            .keep_log(Duration::ZERO);
+        let config = cluster.config(1).snapshots(policy).keep_log(Duration::ZERO);
         Raft::start_with(config, probe.machine::<0>()).await
     };
     let raft = start(&Probe::default()).await.unwrap();
@@ -349,7 +337,7 @@ async fn wait_for_database_damage(raft: &Raft, mut meanwhile: impl AsyncFnMut())
 
 #[tokio::test]
 async fn a_node_whose_database_has_lost_files_keeps_its_log() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let probe = Probe::default();
     let raft = start(&cluster, 1, &probe).await;
     probe.calls().damaged_in = "check_files";
@@ -357,7 +345,7 @@ async fn a_node_whose_database_has_lost_files_keeps_its_log() {
     raft.take_snapshot().await.unwrap_err();
     let expected = sum(&raft).await;
     raft.shutdown().await.unwrap();
-    fs::remove_dir_all(cluster.data_dir(NODE_1).join("state")).unwrap();
+    fs::remove_dir_all(cluster.data_dir(1).join("state")).unwrap();
 
     let raft = start(&cluster, 1, &Probe::default()).await;
     assert_eq!(sum(&raft).await, expected);
@@ -365,7 +353,7 @@ async fn a_node_whose_database_has_lost_files_keeps_its_log() {
 
 #[tokio::test]
 async fn a_node_whose_snapshot_has_found_damage_keeps_its_log_and_says_how_to_rebuild() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let probe = Probe::default();
     let raft = start(&cluster, 1, &probe).await;
     add_ones(&raft, 1).await;
@@ -376,13 +364,13 @@ async fn a_node_whose_snapshot_has_found_damage_keeps_its_log_and_says_how_to_re
     let warning = raft.health().await.unwrap().warnings[0].to_string();
     assert!(warning.contains("move `state` out"), "{warning}");
     raft.shutdown().await.unwrap();
-    fs::remove_dir_all(cluster.data_dir(NODE_1).join("state")).unwrap();
+    fs::remove_dir_all(cluster.data_dir(1).join("state")).unwrap();
     assert_eq!(sum(&start(&cluster, 1, &Probe::default()).await).await, 101);
 }
 
 #[tokio::test]
 async fn a_restart_does_not_hide_damage() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let probe = Probe::default();
     let raft = start(&cluster, 1, &probe).await;
     add_ones(&raft, 1).await;
@@ -395,9 +383,9 @@ async fn a_restart_does_not_hide_damage() {
 
 #[tokio::test]
 async fn the_library_notices_by_itself_that_all_files_are_gone() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let start = async || {
-        Raft::start_with(cluster.patient_config(NODE_1), Disk::new())
+        Raft::start_with(cluster.config(1), Disk::new())
             .await
             .unwrap()
     };
@@ -406,14 +394,14 @@ async fn the_library_notices_by_itself_that_all_files_are_gone() {
     raft.shutdown().await.unwrap();
     let raft = start().await;
     add_ones(&raft, 1).await;
-    remove_folder_in_use(&cluster.data_dir(NODE_1).join("state"));
+    remove_folder_in_use(&cluster.data_dir(1).join("state"));
     let error = raft.take_snapshot().await.unwrap_err();
     assert!(error.to_string().contains("were deleted"), "{error}");
 }
 
 #[tokio::test]
 async fn damage_that_a_snapshot_finds_is_reported_to_all_nodes() {
-    let cluster = TestCluster::new(3).unwrap();
+    let cluster = Cluster::in_folders(3);
     let probes = Default::default();
     let nodes = start_three(&cluster, &probes).await;
     add_ones(&nodes[0], 1).await;
@@ -435,7 +423,7 @@ async fn damage_that_a_snapshot_finds_is_reported_to_all_nodes() {
 
 #[tokio::test]
 async fn a_spawned_task_can_read_a_result_with_a_boxed_error() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let raft = start(&cluster, 1, &Probe::default()).await.of::<Disk>();
     let read = tokio::spawn(async move {
         let read = raft
@@ -448,10 +436,7 @@ async fn a_spawned_task_can_read_a_result_with_a_boxed_error() {
 
 #[tokio::test]
 async fn a_database_needs_a_data_folder() {
-    let config = TestCluster::new(1)
-        .unwrap()
-        .patient_config(NODE_1)
-        .memory(MemoryDisk::new());
+    let config = Cluster::without_sockets(1).config(1);
     let started = Raft::start_with(config, Disk::new()).await;
     assert!(matches!(
         started,
@@ -461,7 +446,7 @@ async fn a_database_needs_a_data_folder() {
 
 #[tokio::test]
 async fn a_leader_that_cannot_take_a_snapshot_lets_another_node_send_one() {
-    let cluster = TestCluster::new(3).unwrap();
+    let cluster = Cluster::in_folders(3);
     let probes = Default::default();
     let nodes = start_three(&cluster, &probes).await;
     nodes[2].shutdown().await.unwrap();
@@ -481,17 +466,17 @@ async fn a_leader_that_cannot_take_a_snapshot_lets_another_node_send_one() {
     );
     // The follower deletes the received snapshot, although the cluster is idle.
     wait_until("a checkpoint", async || {
-        has_checkpoint(&cluster.data_dir(NodeId(3)))
+        has_checkpoint(&cluster.data_dir(3))
     })
     .await;
-    assert!(!has_checkpoint(&cluster.data_dir(NodeId(2))));
+    assert!(!has_checkpoint(&cluster.data_dir(2)));
 }
 
 #[tokio::test]
 async fn a_backup_and_a_subscriber_get_a_full_snapshot_which_is_deleted_later() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let probe = Probe::default();
-    let dir = cluster.data_dir(NODE_1);
+    let dir = cluster.data_dir(1);
     let temp = tempfile::tempdir().unwrap();
     let raft = start(&cluster, 1, &probe).await;
     let expected = compact(&raft).await;
@@ -520,7 +505,7 @@ async fn a_backup_and_a_subscriber_get_a_full_snapshot_which_is_deleted_later() 
     }
     raft.shutdown().await.unwrap();
 
-    let config = compacting(cluster.patient_config(NODE_1)).snapshot_pause(Duration::from_secs(1));
+    let config = compacting(cluster.config(1)).snapshot_pause(Duration::from_secs(1));
     let raft = Raft::start_with(config, probe.machine::<0>())
         .await
         .unwrap();
@@ -543,22 +528,19 @@ async fn a_backup_and_a_subscriber_get_a_full_snapshot_which_is_deleted_later() 
     raft.shutdown().await.unwrap();
 
     offline::restore(&file, &restored).unwrap();
-    let raft = Raft::start_with(
-        cluster.patient_config(NODE_1).data_dir(restored),
-        Disk::new(),
-    )
-    .await
-    .unwrap();
+    let raft = Raft::start_with(cluster.config(1).data_dir(restored), Disk::new())
+        .await
+        .unwrap();
     assert_eq!(sum(&raft).await, expected);
 }
 
 #[tokio::test]
 #[cfg_attr(windows, ignore = "a file is sparse only on request")]
 async fn the_holes_of_a_sparse_file_need_no_space() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let raft = start(&cluster, 1, &Probe::default()).await;
     add_ones(&raft, 1).await;
-    let sparse = fs::File::create(cluster.data_dir(NODE_1).join("state/1/sparse")).unwrap();
+    let sparse = fs::File::create(cluster.data_dir(1).join("state/1/sparse")).unwrap();
     sparse.set_len(8 << 40).unwrap();
     raft.take_snapshot().await.unwrap();
     wait_until("the size of the folder", async || {
@@ -566,19 +548,17 @@ async fn the_holes_of_a_sparse_file_need_no_space() {
         resources.is_some_and(|it| it.log_bytes.unwrap() < 1 << 30)
     })
     .await;
-    let status = offline::status(&cluster.data_dir(NODE_1)).unwrap();
+    let status = offline::status(&cluster.data_dir(1)).unwrap();
     assert!(status.disk.total < 1 << 30);
 }
 
 #[tokio::test]
 async fn a_first_state_reaches_the_nodes_that_join() {
-    let cluster = TestCluster::new(3).unwrap();
+    let cluster = Cluster::in_folders(3);
     let temp = tempfile::tempdir().unwrap();
-    let config = |id| {
-        patient(Config::at(cluster.address(NodeId(id)))).data_dir(cluster.data_dir(NodeId(id)))
-    };
+    let config = |id| cluster.config_without_id(id);
     let file = temp.path().join("existing");
-    let first = [cluster.address(NODE_1)];
+    let first = [cluster.address(1)];
     let machine = OnDisk::<FileDb<3>>::new;
     fs::write(&file, "no account").unwrap();
     let error = Raft::start_with(config(1).first_state(&file).lead(), machine())
@@ -631,15 +611,15 @@ async fn a_first_state_reaches_the_nodes_that_join() {
 
 #[tokio::test]
 async fn a_version_switch_runs_once_and_an_older_program_keeps_the_database() {
-    let cluster = TestCluster::new(1).unwrap();
-    let raft = Raft::start_with(cluster.patient_config(NODE_1), Disk::new())
+    let cluster = Cluster::in_folders(1);
+    let raft = Raft::start_with(cluster.config(1), Disk::new())
         .await
         .unwrap();
     add_ones(&raft, 1).await;
     raft.shutdown().await.unwrap();
 
     for _ in 0..2 {
-        let raft = Raft::start_with(cluster.patient_config(NODE_1), OnDisk::<FileDb<2>>::new())
+        let raft = Raft::start_with(cluster.config(1), OnDisk::<FileDb<2>>::new())
             .await
             .unwrap();
         wait_until("the version switch", async || {
@@ -655,7 +635,7 @@ async fn a_version_switch_runs_once_and_an_older_program_keeps_the_database() {
         raft.shutdown().await.unwrap();
 
         let config = cluster
-            .patient_config(NODE_1)
+            .config(1)
             .propose_timeout(Duration::from_millis(200));
         let old = Raft::start_with(config, Disk::new()).await.unwrap();
         old.read_stale(|_: &FileDb| ()).await.unwrap_err();
@@ -663,7 +643,7 @@ async fn a_version_switch_runs_once_and_an_older_program_keeps_the_database() {
         old.shutdown().await.unwrap();
     }
 
-    assert!(cluster.data_dir(NODE_1).join("state/1/db").exists());
+    assert!(cluster.data_dir(1).join("state/1/db").exists());
 }
 
 mod slow {
@@ -672,8 +652,8 @@ mod slow {
     #[tokio::test]
     #[ignore = "keeps a cluster running for a long time"]
     async fn a_cluster_moves_from_memory_to_disk_and_back() {
-        let cluster = TestCluster::new(3).unwrap();
-        let config = |id: usize| compacting(cluster.patient_config(NodeId(id as u64 + 1)));
+        let cluster = Cluster::in_folders(3);
+        let config = |id: usize| compacting(cluster.config(id as u64 + 1));
         let in_memory = async |id| Raft::start_with(config(id), Account::default()).await;
         let mut nodes = join_all((0..3).map(async |id| in_memory(id).await.unwrap())).await;
         for raft in &nodes {
@@ -694,7 +674,7 @@ mod slow {
 
         for (id, node) in nodes.iter_mut().enumerate() {
             wait_until("a checkpoint", async || {
-                has_checkpoint(&cluster.data_dir(NodeId(id as u64 + 1)))
+                has_checkpoint(&cluster.data_dir(id as u64 + 1))
             })
             .await;
             node.shutdown().await.unwrap();

@@ -4,17 +4,16 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raft_actor::monitoring::HealthWarning;
-use raft_actor::testing::TestCluster;
 use raft_actor::{NodeId, OnDisk, Raft, SnapshotPolicy, Term};
 use tokio::time::sleep;
 
 use crate::support::database::Command::Add;
 use crate::support::database::{FileDb, Probe};
-use crate::support::{PatientConfig, STEADY, wait_until};
+use crate::support::{Cluster, STEADY, wait_until};
 
 /// Three nodes with a database each. Node 1 leads, and node 3 needs a snapshot.
 struct Databases {
-    cluster: TestCluster,
+    cluster: Cluster,
     probes: [Probe; 3],
     nodes: Vec<Raft>,
 }
@@ -23,7 +22,7 @@ impl Databases {
     async fn start_node(&self, id: u64) -> Raft {
         let config = self
             .cluster
-            .patient_config(NodeId(id))
+            .config(id)
             .snapshots(SnapshotPolicy {
                 every_entries: 20,
                 every_bytes: 0,
@@ -37,7 +36,7 @@ impl Databases {
     /// Starts the cluster, and leaves node 3 stopped.
     async fn start() -> Self {
         let mut this = Self {
-            cluster: TestCluster::new(3).unwrap(),
+            cluster: Cluster::in_folders(3),
             probes: Default::default(),
             nodes: Vec::new(),
         };

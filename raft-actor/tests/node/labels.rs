@@ -2,10 +2,10 @@
 
 use raft_actor::members::{ClusterLabels, LabelError};
 use raft_actor::settings::ConfigError;
-use raft_actor::testing::TestCluster;
 use raft_actor::{Config, MemoryDisk, NodeId, Raft, StartError};
+use test_cluster::Cluster;
 
-use crate::support::{LIMIT, patient, test_cluster};
+use crate::support::{LIMIT, patient};
 
 async fn wait_for_labels(raft: &Raft, condition: impl FnMut(&ClusterLabels) -> bool) {
     let mut labels = raft.watch_labels().await.unwrap();
@@ -19,22 +19,22 @@ fn address(id: NodeId) -> String {
 
 #[tokio::test]
 async fn a_new_leaders_label_is_known_as_soon_as_the_leader_is() {
-    let cluster = TestCluster::new(3).unwrap().configure(|config| {
+    let cluster = Cluster::in_folders(3).configure(|config| {
         let address = address(config.id().unwrap());
-        patient(config).label("grpc", address)
+        config.label("grpc", address)
     });
-    let mut cluster = cluster.start().await.unwrap();
-    let old = cluster.leader().await.unwrap();
-    let others = [1, 2].map(|step| cluster.node(NodeId((old.0 + step - 1) % 3 + 1)));
+    let mut cluster = cluster.run().await;
+    let old = cluster.leader().await;
+    let others = [1, 2].map(|step| cluster.raft((old + step - 1) % 3 + 1));
     for raft in &others {
         wait_for_labels(raft, |it| it.members.len() == 3).await;
     }
 
-    cluster.kill(old).await.unwrap();
+    cluster.kill(old).await;
     for raft in &others {
         let labels = raft.watch_labels().await.unwrap();
         let mut view = raft.watch().await.unwrap();
-        let elected = view.wait_for(|view| view.leader.is_some_and(|id| id != old));
+        let elected = view.wait_for(|view| view.leader.is_some_and(|id| id.0 != old));
         let new = tokio::time::timeout(LIMIT, elected)
             .await
             .unwrap()
@@ -56,23 +56,23 @@ async fn a_new_leaders_label_is_known_as_soon_as_the_leader_is() {
 
 #[tokio::test]
 async fn changes_reach_other_members_and_a_restart_clears_the_labels() {
-    let mut cluster = test_cluster(3).start().await.unwrap();
+    let mut cluster = Cluster::in_folders(3).run().await;
     let id = NodeId(1);
-    let observer = cluster.node(NodeId(2));
+    let observer = cluster.raft(2);
     for value in ["Zoë\n<b>", "", "again"] {
-        cluster.node(id).set_label("a", value).await.unwrap();
+        cluster.raft(id.0).set_label("a", value).await.unwrap();
         wait_for_labels(&observer, |it| {
             it.of(id, "a") == Some(value).filter(|it| !it.is_empty())
         })
         .await;
     }
-    cluster.node(id).advertise_url("http://one:80");
+    cluster.raft(id.0).advertise_url("http://one:80");
     wait_for_labels(&observer, |it| it.of(id, "url") == Some("http://one:80")).await;
-    cluster.restart(id).await.unwrap();
+    cluster.restart(id.0).await;
     wait_for_labels(&observer, |it| it.members[&id].is_empty()).await;
 
-    cluster.kill(id).await.unwrap();
-    cluster.leader().await.unwrap();
+    cluster.kill(id.0).await;
+    cluster.leader().await;
     observer.remove(id).await.unwrap();
     wait_for_labels(&observer, |it| !it.members.contains_key(&id)).await;
 }
@@ -97,8 +97,8 @@ async fn nodes_that_join_through_their_config_exchange_labels() {
 
 #[tokio::test]
 async fn labels_beyond_the_limit_are_refused_and_change_nothing() {
-    let cluster = TestCluster::new(1).unwrap();
-    let config = cluster.config(NodeId(1)).label("a", "x".repeat(1023));
+    let cluster = Cluster::in_folders(1);
+    let config = cluster.config(1).label("a", "x".repeat(1023));
     let error = Raft::start(config.clone().label("b", "y"))
         .await
         .unwrap_err();

@@ -11,9 +11,7 @@ use raft_actor::{Config, NodeFailure, NodeId, Raft, RaftActor, Term, WatchLeader
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::timeout;
 
-use crate::support::{Adder, CapturedLogs, Cluster, Command, LIMIT, add_command, test_cluster};
-
-const ONE: NodeId = NodeId(1);
+use crate::support::{Adder, CapturedLogs, Cluster, Command, LIMIT, add_command};
 
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
@@ -54,23 +52,23 @@ async fn term_of(raft: &Raft) -> Result<Term> {
 
 #[tokio::test]
 async fn the_task_follows_the_leadership() -> Result<()> {
-    let mut cluster = test_cluster(3).start().await?;
-    let mut tasks = [1, 2, 3].map(|id| spawn_task(cluster.node(NodeId(id))));
-    let index = |id: NodeId| id.0 as usize - 1;
-    let old = cluster.leader().await?;
-    let first = term_of(&cluster.node(old)).await?;
+    let mut cluster = Cluster::in_folders(3).run().await;
+    let mut tasks = [1, 2, 3].map(|id| spawn_task(cluster.raft(id)));
+    let index = |id: u64| id as usize - 1;
+    let old = cluster.leader().await;
+    let first = term_of(&cluster.raft(old)).await?;
     assert_eq!(next(&mut tasks[index(old)].1).await?, Step::Started(first));
     assert!(tasks.iter().all(|(_, steps)| steps.is_empty()));
 
     cluster.disconnect(old);
     assert_eq!(next(&mut tasks[index(old)].1).await?, Step::Dropped(first));
-    let new = cluster.leader().await?;
-    let second = term_of(&cluster.node(new)).await?;
+    let new = cluster.leader().await;
+    let second = term_of(&cluster.raft(new)).await?;
     assert!(second > first);
     let (running, steps) = &mut tasks[index(new)];
     assert_eq!(next(steps).await?, Step::Started(second));
 
-    cluster.kill(new).await?;
+    cluster.kill(new).await;
     assert_eq!(next(steps).await?, Step::Dropped(second));
     assert_eq!(timeout(LIMIT, running).await??, Ok(()));
     assert!(tasks.iter().all(|(_, steps)| steps.is_empty()));
@@ -80,9 +78,9 @@ async fn the_task_follows_the_leadership() -> Result<()> {
 #[tokio::test]
 async fn a_leadership_that_is_lost_and_regained_between_two_polls_starts_a_new_task() -> Result<()>
 {
-    let cluster = test_cluster(3).start().await?;
-    let leader = cluster.leader().await?;
-    let raft = cluster.node(leader);
+    let cluster = Cluster::in_folders(3).run().await;
+    let leader = cluster.leader().await;
+    let raft = cluster.raft(leader);
     let (sender, mut steps) = unbounded_channel();
     let (once_sender, mut once) = unbounded_channel();
     let leadership = raft.addr().send(WatchLeadership).await?;
@@ -97,9 +95,9 @@ async fn a_leadership_that_is_lost_and_regained_between_two_polls_starts_a_new_t
     poll_both();
     poll_both();
 
-    for to in [NodeId(leader.0 % 3 + 1), leader] {
+    for to in [leader % 3 + 1, leader].map(NodeId) {
         raft.transfer_leadership(Some(to)).await?;
-        assert_eq!(cluster.leader().await?, to);
+        assert_eq!(cluster.leader().await, to.0);
     }
     let second = term_of(&raft).await?;
     poll_both();
@@ -114,14 +112,11 @@ async fn a_leadership_that_is_lost_and_regained_between_two_polls_starts_a_new_t
 
 #[tokio::test]
 async fn the_task_starts_only_when_earlier_commands_are_applied() -> Result<()> {
-    let mut cluster = test_cluster(1).start_with(Adder::default).await?;
-    cluster
-        .node(ONE)
-        .apply::<Adder>(&Command::Sleep(300))
-        .await?;
-    let last = cluster.node(ONE).propose(add_command(1)).await?.index;
-    cluster.restart(ONE).await?;
-    let raft = cluster.node(ONE);
+    let mut cluster = Cluster::in_folders(1).run_with(Adder::default).await;
+    cluster.raft(1).apply::<Adder>(&Command::Sleep(300)).await?;
+    let last = cluster.raft(1).propose(add_command(1)).await?.index;
+    cluster.restart(1).await;
+    let raft = cluster.raft(1);
     let (sender, mut applied) = unbounded_channel();
     let task = async |_| sender.send(raft.status().await.unwrap().applied).unwrap();
     tokio::select! {
@@ -133,8 +128,8 @@ async fn the_task_starts_only_when_earlier_commands_are_applied() -> Result<()> 
 
 #[tokio::test]
 async fn a_failure_drops_the_task_and_is_returned() -> Result<()> {
-    let cluster = test_cluster(1).start_with(Adder::default).await?;
-    let raft = cluster.node(ONE);
+    let cluster = Cluster::in_folders(1).run_with(Adder::default).await;
+    let raft = cluster.raft(1);
     let (running, mut steps) = spawn_task(raft.clone());
     let term = term_of(&raft).await?;
     assert_eq!(next(&mut steps).await?, Step::Started(term));
@@ -151,8 +146,8 @@ async fn a_failure_drops_the_task_and_is_returned() -> Result<()> {
 
 #[test]
 fn the_task_needs_no_runtime_and_ends_with_a_shutdown() -> Result<()> {
-    let cluster = block_on(test_cluster(1).start())?;
-    let raft = cluster.node(ONE);
+    let cluster = block_on(Cluster::in_folders(1).run());
+    let raft = cluster.raft(1);
     block_on(raft.while_leader(async |_| {
         let _ = raft.shutdown().await;
         pending::<()>().await
@@ -190,8 +185,8 @@ impl Handler<CancelTask> for Worker {
 
 #[actix::test]
 async fn an_actor_runs_a_task_and_cancels_it() -> Result<()> {
-    let cluster = test_cluster(1).start().await?;
-    let raft = cluster.node(ONE);
+    let cluster = Cluster::in_folders(1).run().await;
+    let raft = cluster.raft(1);
     let (sender, mut steps) = unbounded_channel();
     let worker = Worker(raft.addr().clone(), sender, SpawnHandle::default()).start();
     let term = term_of(&raft).await?;
@@ -253,9 +248,9 @@ async fn a_task_that_fails_runs_again_until_it_succeeds() -> Result<()> {
 
 #[tokio::test]
 async fn a_task_that_fails_does_not_run_again_after_the_leadership_has_moved() -> Result<()> {
-    let cluster = test_cluster(3).start().await?;
-    let leader = cluster.leader().await?;
-    let raft = cluster.node(leader);
+    let cluster = Cluster::in_folders(3).run().await;
+    let leader = cluster.leader().await;
+    let raft = cluster.raft(leader);
 
     let (sender, mut starts) = unbounded_channel();
     let task = move |term| {
@@ -269,7 +264,7 @@ async fn a_task_that_fails_does_not_run_again_after_the_leadership_has_moved() -
     }
 
     raft.transfer_leadership(None).await?;
-    assert_ne!(cluster.leader().await?, leader);
+    assert_ne!(cluster.leader().await, leader);
     while starts.try_recv().is_ok() {}
     assert!(
         timeout(Duration::from_secs(2), starts.recv())

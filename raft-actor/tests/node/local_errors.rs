@@ -3,13 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raft_actor::testing::TestCluster;
-use raft_actor::{
-    ApplyError, EntryContext, NodeFailure, NodeId, Raft, SimpleStateMachine, block_on,
-};
+use raft_actor::{ApplyError, EntryContext, NodeFailure, Raft, SimpleStateMachine, block_on};
 use serde::{Deserialize, Serialize};
-
-use crate::support::{PatientConfig, test_cluster};
+use test_cluster::Cluster;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Counter {
@@ -44,9 +40,9 @@ impl SimpleStateMachine for Counter {
 
 #[tokio::test]
 async fn a_fatal_error_stops_the_node_and_leaves_the_outcome_unknown() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let raft = Raft::start_with(
-        cluster.patient_config(NodeId(1)),
+        cluster.config(1),
         Counter {
             count: 0,
             is_disk_full: true,
@@ -61,7 +57,7 @@ async fn a_fatal_error_stops_the_node_and_leaves_the_outcome_unknown() {
         matches!(&failure, NodeFailure::StateMachine { message, .. } if message == "the disk is full"),
         "{failure}"
     );
-    let raft = Raft::start_with(cluster.patient_config(NodeId(1)), Counter::default())
+    let raft = Raft::start_with(cluster.config(1), Counter::default())
         .await
         .unwrap();
     assert_eq!(raft.apply::<Counter>(&()).await.unwrap(), 2);
@@ -69,8 +65,8 @@ async fn a_fatal_error_stops_the_node_and_leaves_the_outcome_unknown() {
 
 #[tokio::test]
 async fn apply_can_wait_for_async_code() {
-    let cluster = test_cluster(1).start_with(Counter::default).await.unwrap();
-    let raft = cluster.node(NodeId(1));
+    let cluster = Cluster::in_folders(1).run_with(Counter::default).await;
+    let raft = cluster.raft(1);
     let counts = join_all((0..50).map(|_| raft.apply::<Counter>(&()))).await;
     assert_eq!(counts.into_iter().map(Result::unwrap).max(), Some(50));
 }

@@ -4,11 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use raft_actor::testing::TestCluster;
 use raft_actor::{ApplyError, EntryContext, NodeId, ProposeError, Raft, SimpleStateMachine};
 use serde::{Deserialize, Serialize};
-
-use crate::support::{PatientConfig, test_cluster};
+use test_cluster::Cluster;
 
 #[derive(Serialize, Deserialize)]
 enum Command {
@@ -93,26 +91,24 @@ fn assert_refused(result: Result<(), ProposeError>, expected: &str) {
 
 #[tokio::test]
 async fn a_refused_transfer_debits_nothing_on_any_node_or_in_a_replay() {
-    let mut cluster = test_cluster(3).start_with(Bank::default).await.unwrap();
-    let bank = cluster.node(NodeId(1)).of::<Bank>();
+    let mut cluster = Cluster::in_folders(3).run_with(Bank::default).await;
+    let bank = cluster.raft(1).of::<Bank>();
     bank.apply(&Command::Open("ann".into())).await.unwrap();
     assert_refused(bank.apply(&transfer("bob")).await, "bob has no account");
 
-    cluster.kill(NodeId(3)).await.unwrap();
-    cluster.restart(NodeId(3)).await.unwrap();
+    cluster.kill(3).await;
+    cluster.restart(3).await;
     for id in [1, 2, 3].map(NodeId) {
-        assert_only_ann_with_all_her_money(&cluster.node(id)).await;
+        assert_only_ann_with_all_her_money(&cluster.raft(id.0)).await;
     }
 }
 
 #[tokio::test]
 async fn each_command_is_checked_once_after_the_timers_that_are_due() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let machine = Bank::default();
     let checks = Arc::clone(&machine.checks);
-    let raft = Raft::start_with(cluster.patient_config(NodeId(1)), machine)
-        .await
-        .unwrap();
+    let raft = Raft::start_with(cluster.config(1), machine).await.unwrap();
     let bank = raft.of::<Bank>();
     for name in ["ann", "bob"] {
         bank.apply(&Command::Open(name.into())).await.unwrap();

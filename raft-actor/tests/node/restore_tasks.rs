@@ -9,7 +9,7 @@ use raft_actor::comparison::Verdict;
 use raft_actor::*;
 use tokio::sync::mpsc;
 
-use crate::support::{Cluster, LIMIT, MANUAL_SNAPSHOTS, Requests, test_cluster, wait_until};
+use crate::support::{Cluster, LIMIT, MANUAL_SNAPSHOTS, Requests, wait_until};
 
 /// Asks the helper for an answer.
 #[derive(Message)]
@@ -168,14 +168,13 @@ async fn an_actor_from_the_start_answers_and_ends_with_its_node() {
 async fn a_task_from_the_leaders_snapshot_answers_and_ends_with_its_node() {
     let alive = Arc::default();
     let shared = Arc::clone(&alive);
-    let mut cluster = test_cluster(3)
+    let mut cluster = Cluster::in_folders(3)
         .configure(|config| config.snapshots(MANUAL_SNAPSHOTS).keep_log(Duration::ZERO))
-        .start_with(move || WithHelper::new(start_task, &shared))
-        .await
-        .unwrap();
-    let leader_id = cluster.leader().await.unwrap();
-    let follower_id = NodeId(leader_id.0 % 3 + 1);
-    let leader = cluster.node(leader_id);
+        .run_with(move || WithHelper::new(start_task, &shared))
+        .await;
+    let leader_id = cluster.leader().await;
+    let follower_id = leader_id % 3 + 1;
+    let leader = cluster.raft(leader_id);
 
     cluster.disconnect(follower_id);
     let missed = leader.addr().commit(Propose::of(&()).unwrap()).await.index;
@@ -187,7 +186,7 @@ async fn a_task_from_the_leaders_snapshot_answers_and_ends_with_its_node() {
     .await;
 
     cluster.reconnect(follower_id);
-    assert_helper_answers(cluster.node(follower_id).addr()).await;
+    assert_helper_answers(cluster.raft(follower_id).addr()).await;
 
     drop(leader);
     drop(cluster);
@@ -287,12 +286,12 @@ async fn a_task_answers_during_a_blocking_start() {
 #[actix::test]
 async fn a_task_answers_during_a_rebuild() {
     let new_machine = |id| WaitingSum {
-        error: u64::from(id == NodeId(3)),
+        error: u64::from(id == 3),
         ..WaitingSum::default()
     };
-    let cluster = test_cluster(3).start_with_id(new_machine).await.unwrap();
-    let trusted = cluster.node(NodeId(1));
-    let wrong = cluster.node(NodeId(3));
+    let cluster = Cluster::in_folders(3).run_with_id(new_machine).await;
+    let trusted = cluster.raft(1);
+    let wrong = cluster.raft(3);
     trusted.apply::<WaitingSum>(&5).await.unwrap();
     assert_eq!(read_sum(wrong.addr()).await, 6);
 
@@ -336,12 +335,12 @@ async fn a_task_answers_while_a_subscriber_restores_a_snapshot() {
 #[cfg(feature = "cli")]
 #[tokio::test]
 async fn a_task_answers_during_an_extraction() {
-    let cluster = test_cluster(1);
-    take_snapshot_of_sum(cluster.config(NodeId(1))).await;
+    let cluster = Cluster::in_folders(1);
+    take_snapshot_of_sum(cluster.config(1)).await;
 
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("state");
-    let extraction = service::Extraction::new(cluster.data_dir(NodeId(1)));
+    let extraction = service::Extraction::new(cluster.data_dir(1));
     extraction.write(WaitingSum::default(), &file).unwrap();
     assert_eq!(std::fs::read(file).unwrap(), [5]);
 }

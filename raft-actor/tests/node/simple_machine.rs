@@ -3,11 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use raft_actor::errors::SnapshotError;
-use raft_actor::testing::TestCluster;
-use raft_actor::{EntryContext, NodeId, Raft, SimpleStateMachine};
+use raft_actor::{EntryContext, Raft, SimpleStateMachine};
 use serde::{Deserialize, Serialize};
-
-use crate::support::PatientConfig;
+use test_cluster::Cluster;
 
 /// `Address` can be written, but not read back: Serde expects the address as text inside a tagged enum.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -35,15 +33,15 @@ impl SimpleStateMachine for Rules {
     }
 }
 
-async fn start(cluster: &TestCluster) -> Raft {
-    Raft::start_with(cluster.patient_config(NodeId(1)), Rules::default())
+async fn start(cluster: &Cluster) -> Raft {
+    Raft::start_with(cluster.config(1), Rules::default())
         .await
         .unwrap()
 }
 
 #[tokio::test]
 async fn the_state_is_restored_from_a_snapshot() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let raft = start(&cluster).await;
     raft.apply::<Rules>(&false).await.unwrap();
     let last = raft.take_snapshot().await.unwrap();
@@ -60,7 +58,7 @@ async fn the_state_is_restored_from_a_snapshot() {
 
 #[tokio::test]
 async fn even_the_first_snapshot_is_checked() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let raft = start(&cluster).await;
     raft.apply::<Rules>(&true).await.unwrap();
     let error = raft.take_snapshot().await.unwrap_err();

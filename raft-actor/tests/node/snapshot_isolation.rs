@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use raft_actor::comparison::{Fingerprint, Verdict};
 use raft_actor::errors::SnapshotError;
-use raft_actor::testing::{TestCluster, check, check_by_fingerprint};
+use raft_actor::testing::{check, check_by_fingerprint};
 use raft_actor::{
-    EntryContext, FingerprintWriter, LogIndex, NodeId, Raft, SimpleStateMachine, StateMachine,
-    Term, fingerprint_of,
+    EntryContext, FingerprintWriter, LogIndex, Raft, SimpleStateMachine, StateMachine, Term,
+    fingerprint_of,
 };
 use serde::{Deserialize, Serialize, Serializer};
+use test_cluster::Cluster;
 
-use crate::support::{PatientConfig, wait_until};
+use crate::support::wait_until;
 
 #[derive(Default, Serialize, Deserialize)]
 struct SharedCounter(Arc<RwLock<u64>>);
@@ -88,15 +89,13 @@ impl<const IS_CLONED: bool> SimpleStateMachine for Probe<IS_CLONED> {
     }
 }
 
-async fn start(cluster: &TestCluster, machine: impl StateMachine) -> Raft {
-    Raft::start_with(cluster.patient_config(NodeId(1)), machine)
-        .await
-        .unwrap()
+async fn start(cluster: &Cluster, machine: impl StateMachine) -> Raft {
+    Raft::start_with(cluster.config(1), machine).await.unwrap()
 }
 
 #[tokio::test]
 async fn commands_during_a_snapshot_are_applied_once_after_a_restart() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let machine = Probe::<false>::default();
     let threads = Arc::clone(&machine.threads);
     let raft = start(&cluster, machine).await;
@@ -145,7 +144,7 @@ fn a_state_behind_a_lock_follows_the_rules() {
 
 #[tokio::test]
 async fn a_failure_to_encode_the_state_fails_only_that_snapshot_or_comparison() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let raft = start(&cluster, Probe::<false>::default()).await;
     let probe = raft.of::<Probe<false>>();
 
@@ -170,7 +169,7 @@ async fn a_failure_to_encode_the_state_fails_only_that_snapshot_or_comparison() 
 
 #[tokio::test]
 async fn a_cheap_clone_is_encoded_and_hashed_on_other_threads() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let machine = Probe::<true>::default();
     let threads = Arc::clone(&machine.threads);
     let raft = start(&cluster, machine).await;

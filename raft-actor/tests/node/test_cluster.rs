@@ -11,9 +11,12 @@ use raft_actor::testing::{TestCluster, TestClusterError};
 use raft_actor::{Config, MemoryDisk, NodeId, Propose, Raft, SnapshotPolicy, block_on};
 
 use crate::support::{
-    Adder, Command, LIMIT, NEVER, STEADY, add_command, election_timeout, patient, test_cluster,
-    wait_for,
+    Adder, Command, LIMIT, NEVER, STEADY, add_command, election_timeout, patient, wait_for,
 };
+
+fn test_cluster(size: u64) -> TestCluster {
+    TestCluster::new(size).unwrap().configure(patient)
+}
 
 const IDS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 

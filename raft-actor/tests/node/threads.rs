@@ -205,11 +205,9 @@ async fn a_leader_blocked_by_its_disk_is_replaced() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn each_actor_thread_has_a_name_that_linux_shows_in_full() {
-    use crate::support::PatientConfig;
-
-    let cluster = raft_actor::testing::TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let machine = RecordingMachine(CommandThreads::default());
-    let raft = raft_actor::Raft::start_with(cluster.patient_config(NodeId(1)), machine)
+    let raft = raft_actor::Raft::start_with(cluster.config(1), machine)
         .await
         .unwrap();
     raft.apply::<RecordingMachine>(&"a".to_owned())

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, SystemTime};
 
-use raft_actor::testing::TestCluster;
-use raft_actor::{EntryContext, NodeId, Position, Raft, SimpleStateMachine, Update};
+use raft_actor::{EntryContext, Position, Raft, SimpleStateMachine, Update};
 use serde::{Deserialize, Serialize};
+use test_cluster::Cluster;
 
-use crate::support::{PatientConfig, patient, wait_for};
+use crate::support::{patient, wait_for};
 
 /// Records the time of each command, and of the timer that the command sets.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -58,9 +58,9 @@ async fn apply_and_check(raft: &Raft, count: usize) -> Vec<Option<u64>> {
 
 #[tokio::test]
 async fn the_time_is_right_after_an_outage_and_the_same_in_replays() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let start = async || {
-        Raft::start_with(cluster.patient_config(NodeId(1)), Times::default())
+        Raft::start_with(cluster.config(1), Times::default())
             .await
             .unwrap()
     };
@@ -94,9 +94,9 @@ async fn the_time_is_right_after_an_outage_and_the_same_in_replays() {
 
 #[tokio::test]
 async fn an_idle_leader_writes_no_clock_entry() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let start = async || {
-        Raft::start_with(patient(cluster.config(NodeId(1))), Times::default())
+        Raft::start_with(patient(cluster.config(1)), Times::default())
             .await
             .unwrap()
     };

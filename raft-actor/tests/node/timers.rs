@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use raft_actor::testing::TestCluster;
-use raft_actor::{EntryContext, NodeId, Raft, SimpleStateMachine};
+use raft_actor::{EntryContext, Raft, SimpleStateMachine};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -45,8 +44,8 @@ impl SimpleStateMachine for Alarms {
     }
 }
 
-async fn start(cluster: &TestCluster, id: u64) -> Raft {
-    let config = patient(cluster.config(NodeId(id)));
+async fn start(cluster: &Cluster, id: u64) -> Raft {
+    let config = patient(cluster.config(id));
     Raft::start_with(config, Alarms::default()).await.unwrap()
 }
 
@@ -64,7 +63,7 @@ async fn wait_for_calls(raft: &Raft, count: usize) -> Vec<(u64, u64, u64)> {
 
 #[tokio::test]
 async fn timers_fire_once_at_the_same_index_although_the_leader_changes() {
-    let cluster = TestCluster::new(3).unwrap();
+    let cluster = Cluster::in_folders(3);
     let mut nodes = Vec::new();
     for id in 1..=3 {
         nodes.push(start(&cluster, id).await);
@@ -98,7 +97,7 @@ async fn timers_fire_once_at_the_same_index_although_the_leader_changes() {
 
 #[tokio::test]
 async fn a_due_timer_fires_before_the_next_command() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let raft = start(&cluster, 1).await;
     for count in 0..20 {
         assert_eq!(raft.apply::<Alarms>(&(vec![0], false)).await, Ok(count));
@@ -108,7 +107,7 @@ async fn a_due_timer_fires_before_the_next_command() {
 
 #[tokio::test]
 async fn a_deadline_survives_a_snapshot_and_a_restart() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let raft = start(&cluster, 1).await;
     raft.apply::<Alarms>(&(vec![1000], false)).await.unwrap();
     raft.take_snapshot().await.unwrap();
@@ -120,7 +119,7 @@ async fn a_deadline_survives_a_snapshot_and_a_restart() {
 
 #[tokio::test]
 async fn reads_see_the_time_advance_while_no_entry_is_written() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let raft = start(&cluster, 1).await;
     raft.apply::<Alarms>(&(vec![600_000], false)).await.unwrap();
     let time_left = |alarms: &Alarms, now_ms| alarms.next_deadline().unwrap() - now_ms;
@@ -134,7 +133,7 @@ async fn reads_see_the_time_advance_while_no_entry_is_written() {
 
 #[tokio::test]
 async fn a_deadline_that_stays_in_the_past_causes_one_entry_per_second() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let raft = start(&cluster, 1).await;
     raft.apply::<Alarms>(&(vec![0], true)).await.unwrap();
     for pair in wait_for_calls(&raft, 3).await.windows(2) {

@@ -5,13 +5,11 @@ use std::io;
 use raft_actor::errors::{CodecError, UnknownCause};
 use raft_actor::members::Members;
 use raft_actor::monitoring::NodeStatus;
-use raft_actor::testing::TestCluster;
 use raft_actor::{
-    ApplyError, EntryContext, Fatal, FingerprintWriter, MemoryDisk, NodeId, Position, ProposeError,
-    Raft, SnapshotWriter, StateMachine, read_snapshot, write_snapshot,
+    ApplyError, EntryContext, Fatal, FingerprintWriter, MemoryDisk, Position, ProposeError, Raft,
+    SnapshotWriter, StateMachine, read_snapshot, write_snapshot,
 };
-
-use crate::support::{PatientConfig, patient};
+use test_cluster::Cluster;
 
 #[derive(Default)]
 struct QueueMachine(Vec<String>);
@@ -41,8 +39,8 @@ impl StateMachine for QueueMachine {
 
 #[actix::test]
 async fn a_delivered_command_is_decoded_only_as_its_own_type() {
-    let cluster = TestCluster::new(1).unwrap();
-    let config = cluster.patient_config(NodeId(1)).memory(MemoryDisk::new());
+    let cluster = Cluster::in_folders(1);
+    let config = cluster.config(1).memory(MemoryDisk::new());
     let raft = Raft::start_with(config, QueueMachine::default())
         .await
         .unwrap();
@@ -58,9 +56,9 @@ async fn a_delivered_command_is_decoded_only_as_its_own_type() {
 
 #[actix::test]
 async fn status_and_members_are_read_from_json() {
-    let cluster = TestCluster::new(3).unwrap();
+    let cluster = Cluster::in_folders(3);
     let mut nodes = Vec::new();
-    for config in cluster.configs().into_iter().map(patient) {
+    for config in cluster.configs() {
         nodes.push(Raft::start(config.memory(MemoryDisk::new())).await.unwrap());
     }
     nodes[0].propose("one").await.unwrap();
@@ -77,8 +75,8 @@ async fn status_and_members_are_read_from_json() {
 
 #[test]
 fn a_test_cluster_deletes_its_folder() {
-    let cluster = TestCluster::new(1).unwrap();
-    let folder = cluster.data_dir(NodeId(1));
+    let cluster = raft_actor::testing::TestCluster::new(1).unwrap();
+    let folder = cluster.data_dir(raft_actor::NodeId(1));
     let parent = folder.parent().unwrap().to_owned();
     assert!(parent.is_dir() && !folder.exists());
     drop(cluster);
@@ -141,9 +139,9 @@ impl StateMachine for Counter {
 
 #[actix::test]
 async fn a_command_whose_response_cannot_be_encoded_counts_as_applied() {
-    let cluster = TestCluster::new(3).unwrap();
+    let cluster = Cluster::in_folders(3);
     let mut nodes = Vec::new();
-    for config in cluster.configs().into_iter().map(patient) {
+    for config in cluster.configs() {
         let config = config.memory(MemoryDisk::new());
         nodes.push(Raft::start_with(config, Counter::default()).await.unwrap());
     }

@@ -1,12 +1,13 @@
 //! A new variant of the command, with a state in memory. raft-actor-sqlite tests the same with a database.
 
 use raft_actor::monitoring::HealthWarning;
-use raft_actor::testing::{Rule, TestCluster, check};
-use raft_actor::{ApplyError, EntryContext, NodeId, Position, Raft, SimpleStateMachine};
+use raft_actor::testing::{Rule, check};
+use raft_actor::{ApplyError, EntryContext, Position, Raft, SimpleStateMachine};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use test_cluster::Cluster;
 
-use crate::support::{PatientConfig, wait_until};
+use crate::support::wait_until;
 
 /// A command that computes the next sum.
 trait Command: Serialize + DeserializeOwned + Send + 'static {
@@ -66,8 +67,8 @@ command!(#[serde(tag = "t")] NewTagged(sum) { Add { n } => sum.wrapping_add(n), 
 
 #[tokio::test]
 async fn a_node_that_is_rolled_back_waits_at_the_new_variant() {
-    let cluster = TestCluster::new(3).unwrap();
-    let config = |id| cluster.patient_config(NodeId(id)).automatic_upgrade(false);
+    let cluster = Cluster::in_folders(3);
+    let config = |id| cluster.config(id).automatic_upgrade(false);
     let start = async |id| Raft::start_with(config(id), new::<New>()).await.unwrap();
     let (one, two, three) = tokio::join!(start(1), start(2), start(3));
     one.apply::<Sum<New>>(&New::Set { n: 7 }).await.unwrap();
@@ -119,8 +120,8 @@ async fn the_largest_command_is_protected_too() {
             2
         }
     }
-    let cluster = TestCluster::new(1).unwrap();
-    let config = || cluster.patient_config(NodeId(1)).max_command_bytes(1024);
+    let cluster = Cluster::in_folders(1);
+    let config = || cluster.config(1).max_command_bytes(1024);
     let raft = Raft::start_with(config(), new::<Large>()).await.unwrap();
     let fill = |len| Large::Fill("x".repeat(len));
     raft.apply::<Sum<Large>>(&fill(1016)).await.unwrap_err();
@@ -137,8 +138,8 @@ async fn the_largest_command_is_protected_too() {
 
 #[tokio::test]
 async fn a_refused_number_does_not_become_a_new_variant() {
-    let cluster = TestCluster::new(1).unwrap();
-    let config = || cluster.patient_config(NodeId(1));
+    let cluster = Cluster::in_folders(1);
+    let config = || cluster.config(1);
     let raft = Raft::start_with(config(), new::<Old>()).await.unwrap();
     let second_variant = raft_actor::Propose::new(&b"\x81\x01\x91\x07"[..]);
     raft.propose(second_variant).await.unwrap_err();
@@ -170,8 +171,8 @@ async fn a_command_that_was_refused_before_the_switch_does_not_prevent_a_rollbac
             1
         }
     }
-    let cluster = TestCluster::new(1).unwrap();
-    let config = || cluster.patient_config(NodeId(1)).automatic_upgrade(false);
+    let cluster = Cluster::in_folders(1);
+    let config = || cluster.config(1).automatic_upgrade(false);
     let raft = Raft::start_with(config(), Versioned).await.unwrap();
     let opened = raft.addr().send(raft_actor::OpenSession::default()).await;
     let session = opened.unwrap().unwrap();

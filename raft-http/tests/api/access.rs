@@ -10,7 +10,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::{Answer, Http, Served};
+use crate::support::{Answer, Connect as _, Http, serve_plain, serve_plain_with};
 use test_support::write_private;
 
 pub(crate) const OPEN_PATHS: [&str; 4] = ["/livez", "/readyz", "/leader", "/v1/openapi.json"];
@@ -21,7 +21,7 @@ fn token(right: &str) -> String {
 
 #[tokio::test]
 async fn foreign_web_pages_are_refused() {
-    let cluster = Served::plain_with(1, |config| {
+    let cluster = serve_plain_with(1, |config| {
         config.access(Access::new().allow_host("raft.example.test"))
     })
     .await;
@@ -81,7 +81,7 @@ async fn foreign_web_pages_are_refused() {
 
 #[tokio::test]
 async fn a_page_at_another_port_of_the_servers_host_is_foreign() {
-    let cluster = Served::plain_with(1, |_| HttpConfig::new("localhost:0")).await;
+    let cluster = serve_plain_with(1, |_| HttpConfig::new("localhost:0")).await;
     let foreign = cluster.http(1).with("origin", "http://localhost:3000");
     foreign
         .send("POST", "/v1/sessions", "")
@@ -100,7 +100,7 @@ async fn every_described_route_needs_its_own_right() {
         access.token(token(name), [*right])
     });
     assert!(!format!("{access:?}").contains("secret"));
-    let cluster = Served::plain_with(1, |config| config.access(access.clone())).await;
+    let cluster = serve_plain_with(1, |config| config.access(access.clone())).await;
     let http = cluster.http(1).with("host", "any.example.test");
     let bearer = |right| http.with("authorization", &format!("bearer {}", token(right)));
 
@@ -165,7 +165,7 @@ async fn a_public_address_needs_protection() {
 
 #[tokio::test]
 async fn a_router_needs_tokens_or_an_application_that_checks_its_clients() {
-    let cluster = Served::plain(1).await;
+    let cluster = serve_plain(1).await;
     let router = |access| {
         let own = Router::new().route("/own", post(async || "own"));
         raft_http::router(
@@ -253,7 +253,7 @@ async fn client_certificates_give_rights_and_server_certificates_can_be_renewed(
             .tls(file("pem"), file("key"))
             .client_ca(file("ca"), [Right::Read])
     };
-    let cluster = Served::plain_with(1, tls).await;
+    let cluster = serve_plain_with(1, tls).await;
     let http = cluster.http(1);
     let status = async |server, client, path| {
         https(&http, server, client, path)
@@ -362,7 +362,7 @@ async fn tokens_are_read_from_a_file() {
     ))
     .unwrap()
     .unwrap();
-    let cluster = Served::plain_with(1, |_| config.clone()).await;
+    let cluster = serve_plain_with(1, |_| config.clone()).await;
     let http = cluster
         .http(1)
         .with("authorization", &format!("Bearer {secret}"));
@@ -374,7 +374,7 @@ async fn tokens_are_read_from_a_file() {
 
 #[tokio::test]
 async fn the_file_of_tokens_can_have_quotes_and_any_unicode_encoding() {
-    let cluster = Served::plain(1).await;
+    let cluster = serve_plain(1).await;
     let file = tempfile::NamedTempFile::new().unwrap();
     let secret = token("read");
     let text = format!("\u{feff}zoë: read {secret} \r\n");
@@ -413,7 +413,7 @@ async fn only_allowed_origins_can_use_the_api_from_a_browser() {
         .allow_origin("https://App.example.test:443/")
         .token(token("read"), [Right::Read])
         .token(token("all"), [Right::Read, Right::Write]);
-    let cluster = Served::plain_with(1, |config| config.access(access.clone())).await;
+    let cluster = serve_plain_with(1, |config| config.access(access.clone())).await;
     let from = |origin| {
         cluster
             .http(1)

@@ -1,16 +1,18 @@
 //! The routes that change the members and the leader, and take snapshots.
 
 use raft_actor::members::{ChangeMembership, Invite};
-use raft_actor::{
-    Config, MembershipError, MemoryDisk, NodeFailure, NodeId, Raft, RaftActor, testing::TestCluster,
-};
+use raft_actor::{Config, MembershipError, MemoryDisk, NodeFailure, NodeId, Raft, RaftActor};
 use raft_http::Api;
 use serde_json::{Value, json};
+use test_cluster::Cluster;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
-use crate::support::{Answer, Counters, Http, SHORT_TIMEOUT, Served, eventually, in_time, patient};
+use crate::support::{
+    Answer, Connect as _, Counters, Http, SHORT_TIMEOUT, eventually, in_time, patient,
+    serve_counters, serve_counters_with,
+};
 
 /// Voters, healthy voters, and how many can fail.
 type Counts = [u64; 3];
@@ -53,9 +55,9 @@ async fn reaches(raft: &Raft, expected: Counts) {
 }
 
 /// Starts three nodes, and returns the leader and the two followers.
-async fn three() -> (Served, [u64; 3]) {
-    let served = Served::counters(3).await;
-    let leader = served.nodes.leader().await.unwrap().0;
+async fn three() -> (Cluster, [u64; 3]) {
+    let served = serve_counters(3).await;
+    let leader = served.leader().await;
     reaches(&served.raft(leader), [3, 3, 1]).await;
     (served, [leader, leader % 3 + 1, (leader + 1) % 3 + 1])
 }
@@ -80,10 +82,10 @@ async fn change(
 }
 
 /// Adds the next node, which does not become a voter yet.
-async fn add_spare(served: &Served, asked: u64, counts: Counts) -> Raft {
+async fn add_spare(served: &Cluster, asked: u64, counts: Counts) -> Raft {
     let http = served.http(asked);
     let id = counts[0] + 1;
-    let address = served.nodes.address(NodeId(id));
+    let address = served.address(id);
     let config = patient(Config::at(&address).memory(MemoryDisk::new()));
     let joining = tokio::spawn(Raft::start_with(
         config.join(Vec::<String>::new()),
@@ -115,7 +117,7 @@ async fn a_follower_changes_the_members_as_the_dry_run_predicts() {
     let body = json!({"demote": [id], "priority": {&id: 7}});
     let last = served.raft(leader).status().await.unwrap().last;
     let dry = patch(&http, "?dry_run=true", body.clone()).await.ok();
-    let at = |id| served.nodes.address(NodeId(id));
+    let at = |id| served.address(id);
     let summary = format!(
         "Dry run: the cluster would go from 3 voters (3 healthy, 1 can fail) to 2 voters (2 healthy, 0 can fail). \
          Node {id} at {} would become a learner, with the priority 7.",
@@ -188,7 +190,7 @@ async fn a_follower_changes_the_members_as_the_dry_run_predicts() {
 
 #[tokio::test]
 async fn the_only_voter_removes_itself_once_it_has_a_successor() {
-    let served = Served::counters(1).await;
+    let served = serve_counters(1).await;
     let http = served.http(1);
     let remove = async |query: &str| {
         http.send("DELETE", &format!("/v1/members/1{query}"), "")
@@ -205,7 +207,7 @@ async fn a_dry_run_has_the_refusals_of_the_leader() {
     let (mut served, [leader, asked, dead]) = three().await;
     let http = served.http(asked);
     let raft = served.raft(asked);
-    served.nodes.kill(NodeId(dead)).await.unwrap();
+    served.kill(dead).await;
     reaches(&raft, [3, 2, 0]).await;
     let last = served.raft(leader).status().await.unwrap().last;
 
@@ -248,7 +250,7 @@ async fn a_dry_run_has_the_refusals_of_the_leader() {
                 .problem(400, "invalid", "none");
         }
     }
-    let absent_node = json!({"address": served.nodes.address(NodeId(9))});
+    let absent_node = json!({"address": served.address(9)});
     http.post("/v1/members", absent_node)
         .await
         .problem(409, "conflict", "none");
@@ -309,10 +311,10 @@ async fn a_dry_run_has_the_refusals_of_the_leader() {
 #[tokio::test]
 async fn a_node_that_replaces_a_lost_member_is_named_with_it() {
     let (mut served, [_, asked, lost]) = three().await;
-    served.nodes.kill(NodeId(lost)).await.unwrap();
+    served.kill(lost).await;
     reaches(&served.raft(asked), [3, 2, 0]).await;
     let http = served.http(asked);
-    let address = served.nodes.address(NodeId(lost));
+    let address = served.address(lost);
     let body = json!({"address": address});
     let dry = http.post("/v1/members?dry_run=true", body).await.ok();
     let summary = format!(
@@ -327,7 +329,7 @@ async fn a_node_that_replaces_a_lost_member_is_named_with_it() {
 
 #[tokio::test]
 async fn an_invitation_without_an_answer_has_an_unknown_effect() {
-    let served = Served::counters(1).await;
+    let served = serve_counters(1).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let http = served.http(1);
     let address = listener.local_addr().unwrap().to_string();
@@ -352,8 +354,8 @@ async fn an_invitation_without_an_answer_has_an_unknown_effect() {
 
 #[tokio::test]
 async fn a_transfer_to_a_paused_node_has_an_unknown_effect() {
-    let names = TestCluster::new(3).unwrap();
-    let config = |id| patient(names.config(NodeId(id)));
+    let names = Cluster::in_folders(3);
+    let config = |id| names.config(id);
     let first = Raft::start(config(1)).await.unwrap();
     let second = Raft::start(config(2)).await.unwrap();
 
@@ -402,7 +404,7 @@ async fn a_transfer_names_the_voter_that_takes_the_leadership_back() {
         let body = json!({"to": to.to_string()});
         http.post(&path, body).await.ok()
     };
-    let name = |id| format!("{id} at {}", served.nodes.address(NodeId(id)));
+    let name = |id| format!("{id} at {}", served.address(id));
     let lasting = transfer("?dry_run=true", equal).await;
     let summary = format!(
         "Node {} would lead instead of node {}.",
@@ -429,16 +431,16 @@ async fn a_transfer_names_the_voter_that_takes_the_leadership_back() {
         );
         assert_eq!(result["summary"], summary);
         assert_eq!(result["preferred"], leader.to_string());
-        assert_eq!(result["leader_address"], served.nodes.address(NodeId(to)));
+        assert_eq!(result["leader_address"], served.address(to));
     }
 }
 
 #[tokio::test]
 async fn the_highest_node_id_can_lead_and_be_removed() {
-    let names = TestCluster::new(2).unwrap();
+    let names = Cluster::in_folders(2);
     let peers = [
-        (NodeId(1), names.address(NodeId(1))),
-        (NodeId(u64::MAX), names.address(NodeId(2))),
+        (NodeId(1), names.address(1)),
+        (NodeId(u64::MAX), names.address(2)),
     ];
     let config = |id| patient(Config::new(NodeId(id)).peers(peers.clone()));
     let start = |id| Raft::start(config(id).memory(MemoryDisk::new()));
@@ -484,8 +486,8 @@ async fn the_highest_node_id_can_lead_and_be_removed() {
 
 #[tokio::test]
 async fn snapshots_and_upgrades_concern_the_node_that_is_asked() {
-    let served = Served::counters_with(2, |config| config.automatic_upgrade(false)).await;
-    let leader = served.nodes.leader().await.unwrap().0;
+    let served = serve_counters_with(2, |config| config.automatic_upgrade(false)).await;
+    let leader = served.leader().await;
     let http = served.http(3 - leader);
     let follower = served.raft(3 - leader);
     let applied = http
@@ -512,7 +514,7 @@ async fn snapshots_and_upgrades_concern_the_node_that_is_asked() {
 
 #[tokio::test]
 async fn the_log_is_shortened_through_an_index_unless_that_is_a_dry_run() {
-    let served = Served::counters(1).await;
+    let served = serve_counters(1).await;
     let http = served.http(1);
     let applied = http
         .post("/v1/commands", json!({"key": "a", "by": 1}))
@@ -545,7 +547,7 @@ async fn the_log_is_shortened_through_an_index_unless_that_is_a_dry_run() {
 
 #[tokio::test]
 async fn a_comparison_is_returned_and_then_appears_in_the_report() {
-    let served = Served::counters(3).await;
+    let served = serve_counters(3).await;
     let http = served.http(2);
     let compare = async || http.send("POST", "/v1/compare", "").await.ok();
     let found =

@@ -5,24 +5,25 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use http_body_util::BodyExt as _;
 use raft_actor::settings::StoreKind;
-use raft_actor::testing::TestCluster;
 use raft_actor::{Config, MemoryDisk, NodeId, Raft};
 use raft_http::Api;
 use raft_storage::offline::{self, OfflineError, Recovery};
 use serde_json::json;
+use test_cluster::Cluster;
 use tokio::net::TcpSocket;
 
 use crate::support::{
-    Counters, Http, PATIENCE, SHORT_TIMEOUT, Served, counters_api, eventually, in_time, patient,
+    Connect as _, Counters, Http, PATIENCE, SHORT_TIMEOUT, counters_api, eventually, in_time,
+    serve_counters_with, serve_plain,
 };
 
 const PATH: &str = "/v1/node/backup";
 
 #[tokio::test]
 async fn a_node_that_is_cut_off_gives_only_a_stale_backup() {
-    let mut served = Served::counters_with(2, |config| config.propose_timeout(SHORT_TIMEOUT)).await;
-    served.nodes.disconnect(NodeId(1));
-    served.nodes.kill(NodeId(2)).await.unwrap();
+    let mut served = serve_counters_with(2, |config| config.propose_timeout(SHORT_TIMEOUT)).await;
+    served.disconnect(1);
+    served.kill(2).await;
 
     // A request that waits for the leader does not count as a download.
     let http = served.http(1);
@@ -40,7 +41,7 @@ async fn a_node_that_is_cut_off_gives_only_a_stale_backup() {
 
 #[tokio::test]
 async fn a_node_without_a_folder_has_no_backup() {
-    let served = Served::counters_with(1, |config| config.memory(MemoryDisk::new())).await;
+    let served = serve_counters_with(1, |config| config.memory(MemoryDisk::new())).await;
     served
         .http(1)
         .get(PATH)
@@ -50,7 +51,7 @@ async fn a_node_without_a_folder_has_no_backup() {
 
 #[tokio::test]
 async fn truncated_and_damaged_files_are_refused() {
-    let served = Served::plain(1).await;
+    let served = serve_plain(1).await;
     let hello = served.raft(1).propose("hello").await.unwrap();
     let whole = served.http(1).get(PATH).await.bytes;
     let temp = tempfile::tempdir().unwrap();
@@ -86,10 +87,8 @@ async fn truncated_and_damaged_files_are_refused() {
 
 #[tokio::test]
 async fn an_interrupted_download_is_an_error_and_frees_the_node() {
-    let nodes = TestCluster::new(1)
-        .unwrap()
-        .configure(|config| patient(config).store(StoreKind::Segments));
-    let served = Served::serve(nodes.start().await.unwrap(), 1, Api::new, |config| config).await;
+    let nodes = Cluster::in_folders(1).configure(|config| config.store(StoreKind::Segments));
+    let served = nodes.run().await.serve(Api::new).await;
     // This is more than the sockets and one block of the backup can hold.
     for _ in 0..48 {
         served.raft(1).propose(vec![7; 512 << 10]).await.unwrap();
@@ -109,7 +108,7 @@ async fn an_interrupted_download_is_an_error_and_frees_the_node() {
 
     // The disk loses data in the middle of the next download.
     let failing = eventually(begin).await;
-    for file in fs::read_dir(served.nodes.data_dir(NodeId(1)).join("db")).unwrap() {
+    for file in fs::read_dir(served.data_dir(1).join("db")).unwrap() {
         let _ = fs::File::options()
             .write(true)
             .open(file.unwrap().path())
@@ -127,8 +126,8 @@ mod slow {
     #[ignore = "slow"]
     async fn a_backup_under_load_is_recovered_as_another_cluster() {
         for store in [StoreKind::Segments, StoreKind::default()] {
-            let served = Served::counters_with(3, move |config| config.store(store)).await;
-            let leader = served.nodes.leader().await.unwrap().0;
+            let served = serve_counters_with(3, move |config| config.store(store)).await;
+            let leader = served.leader().await;
             let id = leader % 3 + 1;
             let http = served.http(id);
             let writer = served.http(leader);
@@ -166,9 +165,9 @@ mod slow {
                 backup.bytes.len().to_string()
             );
 
-            let names = TestCluster::new(3).unwrap();
-            let file = names.data_dir(NodeId(9));
-            let dir = names.data_dir(NodeId(id));
+            let names = Cluster::in_folders(3);
+            let file = names.data_dir(9);
+            let dir = names.data_dir(id);
             fs::write(&file, &backup.bytes).unwrap();
             let summary = offline::check_backup_file(&file).unwrap();
             assert!(
@@ -182,7 +181,7 @@ mod slow {
                 .carry_out()
                 .unwrap();
 
-            let config = Config::new(NodeId(id)).peers([(NodeId(id), names.address(NodeId(id)))]);
+            let config = Config::new(NodeId(id)).peers([(NodeId(id), names.address(id))]);
             let raft = Raft::start_with(
                 config.data_dir(dir).propose_timeout(PATIENCE),
                 Counters::default(),

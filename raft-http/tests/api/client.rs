@@ -8,13 +8,14 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use http::StatusCode;
-use raft_actor::{NodeId, SnapshotPolicy};
+use raft_actor::SnapshotPolicy;
 use raft_http::axum::response::IntoResponse as _;
 use raft_http::axum::{self, Router, body::Body};
 use raft_http::wire::{Code, Effect, LogEntry};
 use raft_http::{Access, Api, Client, ClientConfig, ClientError, Command, LogEvent, Method, Right};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use serde_json::{Value, json};
+use test_cluster::Cluster;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{mpsc, oneshot};
 
@@ -23,7 +24,8 @@ use crate::proxies::{
     Batches, Received, add, broken, connect, failure, lengths, patient, proxy, start, sum, total,
 };
 use crate::support::{
-    Add, Counters, PATIENCE, SHORT_TIMEOUT, Served, counters_api, in_time, patient_cluster,
+    Add, Connect as _, Counters, PATIENCE, SHORT_TIMEOUT, counters_api, in_time, serve_counters,
+    serve_counters_with, serve_plain, serve_plain_with,
 };
 
 async fn next_command(
@@ -41,7 +43,7 @@ async fn next_command(
 
 #[tokio::test]
 async fn the_log_has_refused_commands_only_on_request() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let client = connect([cluster.http(1).address]);
     client.propose_batch([add(0), add(2)]).await;
 
@@ -68,7 +70,7 @@ async fn the_log_has_refused_commands_only_on_request() {
 
 #[tokio::test]
 async fn each_outcome_says_what_happened() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let client = connect([cluster.http(1).address]);
 
     let bytes = Bytes::from_static(b"\x82\xa3key\xa1a\xa2by\x01");
@@ -104,7 +106,7 @@ async fn each_outcome_says_what_happened() {
 
 #[tokio::test]
 async fn calls_move_on_from_a_stopped_and_a_frozen_node() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let stopped = TcpSocket::new_v4().unwrap();
     stopped.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -139,7 +141,7 @@ async fn calls_move_on_from_a_stopped_and_a_frozen_node() {
 
 #[tokio::test]
 async fn commands_are_applied_once_behind_a_proxy_that_drops_each_tenth_response() {
-    let cluster = Served::counters(3).await;
+    let cluster = serve_counters(3).await;
     let nodes = [1, 2, 3].map(|id| cluster.http(id));
     let count = Arc::new(AtomicUsize::new(1));
     let url = proxy(async move |request| {
@@ -173,7 +175,7 @@ async fn commands_are_applied_once_behind_a_proxy_that_drops_each_tenth_response
 
 #[tokio::test]
 async fn an_expired_session_is_replaced_only_for_commands_that_were_not_applied() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let node = cluster.http(1);
     let count = Arc::new(AtomicUsize::new(1));
     let url = proxy(async move |request| {
@@ -214,7 +216,7 @@ async fn an_expired_session_is_replaced_only_for_commands_that_were_not_applied(
 
 #[tokio::test]
 async fn done_below_waits_for_a_running_call_but_not_for_a_dropped_one() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let node = cluster.http(1);
     let (hold, mut held) = mpsc::unbounded_channel();
     let seen = Arc::new(Mutex::new(Vec::new()));
@@ -252,7 +254,7 @@ async fn done_below_waits_for_a_running_call_but_not_for_a_dropped_one() {
 async fn a_saved_session_continues_in_another_client() {
     use raft_http::wire::ProposalState::{Applied, Cancelled, NotYet};
 
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let session = connect([cluster.http(1).address])
         .open_session()
         .await
@@ -341,7 +343,7 @@ async fn other_calls_are_repeated_only_if_they_had_no_effect() {
     ignore = "needs Linux: two sockets on one port"
 )]
 async fn events_have_no_gap_and_no_repeat_while_nodes_restart() {
-    let mut cluster = Served::plain(3).await;
+    let mut cluster = serve_plain(3).await;
     // Node 1 returns at this address, which no other test can take meanwhile.
     let reserved = TcpSocket::new_v4().unwrap();
     reserved.set_reuseaddr(true).unwrap();
@@ -364,14 +366,14 @@ async fn events_have_no_gap_and_no_repeat_while_nodes_restart() {
         }
         received.push(next_command(&mut events).await.unwrap().index);
 
-        cluster.nodes.kill(NodeId(id)).await.unwrap();
+        cluster.kill(id).await;
         cluster.servers.remove(&id).unwrap().shutdown().await;
         sent.push(client.propose(json!("meanwhile")).await.unwrap().index);
         while received.len() < sent.len() {
             received.push(next_command(&mut events).await.unwrap().index);
         }
 
-        cluster.nodes.restart(NodeId(id)).await.unwrap();
+        cluster.restart(id).await;
         if id == 1 {
             let server = raft_http::serve(addresses[3], cluster.raft(id), Api::new());
             cluster.servers.insert(id, server.await.unwrap());
@@ -418,7 +420,7 @@ async fn events_continue_after_a_connection_falls_silent_within_an_event() {
 
 #[tokio::test]
 async fn events_end_if_they_cannot_continue() {
-    let cluster = Served::counters_with(1, |config| {
+    let cluster = serve_counters_with(1, |config| {
         config
             .snapshots(SnapshotPolicy {
                 margin_entries: 0,
@@ -466,7 +468,7 @@ async fn the_client_authenticates_without_revealing_its_token() {
             params.signed_by(&key, &ca).unwrap().pem() + &key.serialize_pem(),
         );
     }
-    let cluster = Served::plain_with(1, |config| {
+    let cluster = serve_plain_with(1, |config| {
         let config = config.access(Access::new().token("secret-of-a-writer", [Right::Write]));
         config
             .tls(file("server"), file("server"))
@@ -543,7 +545,7 @@ fn invalid_settings_name_their_cause() {
 
 #[tokio::test]
 async fn a_number_that_another_process_has_used_is_an_error_and_ends_the_session() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let node = cluster.http(1);
     let is_forked = Arc::new(Mutex::new(true));
     let client = connect([proxy(async move |request| {
@@ -570,7 +572,7 @@ async fn a_number_that_another_process_has_used_is_an_error_and_ends_the_session
 
 #[tokio::test]
 async fn a_typed_node_can_be_served_and_receives_typed_commands() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let typed = cluster.raft(1).of::<Counters>();
     let server = raft_http::serve("127.0.0.1:0", &typed, counters_api())
         .await
@@ -585,7 +587,7 @@ async fn a_typed_node_can_be_served_and_receives_typed_commands() {
 
 #[tokio::test]
 async fn merged_calls_keep_their_order_after_a_lost_request_and_a_lost_response() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let (url, mut batches) = Batches::start(&cluster).await;
     let client = connect([url]);
     let calls: Vec<_> = (0..1100).map(|_| start(client.propose(add(1)))).collect();
@@ -598,7 +600,7 @@ async fn merged_calls_keep_their_order_after_a_lost_request_and_a_lost_response(
 
 #[tokio::test]
 async fn a_bad_command_does_not_fail_the_calls_that_it_is_merged_with() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let node = cluster.http(1);
     // Proxies and older servers can reject a whole request because of one command.
     let url = proxy(async move |request| {
@@ -631,7 +633,7 @@ async fn a_bad_command_does_not_fail_the_calls_that_it_is_merged_with() {
 
 #[tokio::test]
 async fn batches_beyond_the_limits_of_pending_proposals_are_applied_in_order() {
-    let cluster = Served::counters_with(1, |config| {
+    let cluster = serve_counters_with(1, |config| {
         config
             .max_command_bytes(10_000)
             .max_pending_proposals(100, 10_000)
@@ -657,7 +659,7 @@ async fn batches_beyond_the_limits_of_pending_proposals_are_applied_in_order() {
 
 #[tokio::test]
 async fn merged_calls_are_split_for_an_older_server_that_refuses_large_batches_as_busy() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let node = cluster.http(1);
     let url = proxy(async move |request| {
         let count = request.json()["commands"].as_array().map_or(0, Vec::len);
@@ -676,7 +678,7 @@ async fn merged_calls_are_split_for_an_older_server_that_refuses_large_batches_a
 
 #[tokio::test]
 async fn each_command_of_a_batch_has_its_own_limit_of_nesting() {
-    let cluster = Served::plain(1).await;
+    let cluster = serve_plain(1).await;
     let client = connect([cluster.http(1).address]);
     let nested = |depth| {
         let text = "[".repeat(depth) + &"]".repeat(depth);
@@ -706,11 +708,8 @@ async fn a_panic_of_the_codec_affects_only_its_command() {
             Json::new(&response[1]).ok()
         }
     }
-    let nodes = patient_cluster(1)
-        .start_with(Padding::default)
-        .await
-        .unwrap();
-    let cluster = Served::serve(nodes, 1, || Api::with_codec(Fragile), |config| config).await;
+    let nodes = Cluster::in_folders(1).run_with(Padding::default).await;
+    let cluster = nodes.serve(|| Api::with_codec(Fragile)).await;
     let client = connect([cluster.http(1).address]);
     let calls = [json!("text"), json!(0), json!(1)].map(|it| start(client.propose(it)));
     let [not_encoded, not_decoded, good] = join_all(calls).await.try_into().unwrap();
@@ -721,7 +720,7 @@ async fn a_panic_of_the_codec_affects_only_its_command() {
 
 #[tokio::test]
 async fn calls_that_are_dropped_or_time_out_do_not_affect_the_others() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let (url, mut batches) = Batches::start(&cluster).await;
     let client = connect([url]);
     let hasty = client.with_timeout(SHORT_TIMEOUT);
@@ -753,7 +752,7 @@ async fn calls_that_are_dropped_or_time_out_do_not_affect_the_others() {
 
 #[tokio::test]
 async fn merged_calls_are_checked_for_repeats_and_move_to_a_new_session_in_order() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let (url, mut batches) = Batches::start(&cluster).await;
     let client = connect([url]);
     let node = cluster.http(1);
@@ -778,7 +777,7 @@ async fn merged_calls_are_checked_for_repeats_and_move_to_a_new_session_in_order
 #[tokio::test]
 async fn calls_continue_if_the_runtime_that_sends_them_ends_or_stands_still() {
     for ends in [true, false] {
-        let cluster = Served::counters(1).await;
+        let cluster = serve_counters(1).await;
         let (url, mut batches) = Batches::start(&cluster).await;
         let limit = if ends { PATIENCE } else { SHORT_TIMEOUT };
         let client = Client::with_config(patient([url]).attempt_timeout(limit)).unwrap();
@@ -822,7 +821,7 @@ async fn a_call_that_times_out_reports_why_its_attempts_failed() {
 
 #[tokio::test]
 async fn calls_with_a_short_timeout_move_on_from_a_frozen_node() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = connect([
         frozen.local_addr().unwrap(),
@@ -839,11 +838,8 @@ mod slow {
     #[tokio::test]
     #[ignore = "slow"]
     async fn large_responses_do_not_displace_small_ones_and_arrive_whatever_their_size() {
-        let nodes = patient_cluster(1)
-            .start_with(Padding::default)
-            .await
-            .unwrap();
-        let cluster = Served::serve(nodes, 1, Api::of::<Padding>, |config| config).await;
+        let nodes = Cluster::in_folders(1).run_with(Padding::default).await;
+        let cluster = nodes.serve(Api::of::<Padding>).await;
         let client = connect([cluster.http(1).address]);
         let length = |result: Result<raft_http::wire::Applied, ClientError>| {
             let length = result.map(|applied| applied.response.as_str().len() - 2);
@@ -880,8 +876,8 @@ mod slow {
                 (self.0, "x".repeat(3 << 20))
             }
         }
-        let nodes = patient_cluster(1).start_with(Large::default).await.unwrap();
-        let cluster = Served::serve(nodes, 1, Api::of::<Large>, |config| config).await;
+        let nodes = Cluster::in_folders(1).run_with(Large::default).await;
+        let cluster = nodes.serve(Api::of::<Large>).await;
         let (url, mut batches) = Batches::start(&cluster).await;
         let client = connect([url]);
         let calls = (0..5).map(|_| start(client.propose(json!("x".repeat(240_000)))));
@@ -896,7 +892,7 @@ mod slow {
     #[tokio::test]
     #[ignore = "slow"]
     async fn a_body_that_no_server_accepts_is_not_sent() {
-        let cluster = Served::counters(1).await;
+        let cluster = serve_counters(1).await;
         let node = cluster.http(1);
         // The proxy breaks the connection, as a server does if the rest of a rejected body takes too long.
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

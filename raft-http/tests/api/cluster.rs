@@ -8,9 +8,13 @@ use http_body_util::BodyExt as _;
 use raft_actor::{Config, MemoryDisk, NodeId, Position, Raft, RaftActor, SnapshotPolicy};
 use raft_http::Api;
 use serde_json::{Value, json};
+use test_cluster::Cluster;
 use tokio::net::TcpStream;
 
-use crate::support::{Add, Counters, Http, PATIENCE, Served, eventually, in_time, patient};
+use crate::support::{
+    Add, Connect as _, Counters, Http, PATIENCE, eventually, in_time, patient, serve_counters,
+    serve_counters_with, serve_plain,
+};
 
 /// Returns the first report that meets `condition`.
 async fn report(http: &Http, condition: impl Fn(&Value) -> bool) -> Value {
@@ -46,9 +50,9 @@ fn is_healthy(report: &Value) -> bool {
 }
 
 /// Starts three nodes that are slow to suspect a leader, and returns them with the leader and the followers.
-async fn three(change: fn(Config) -> Config) -> (Served, [u64; 3]) {
-    let served = Served::counters_with(3, change).await;
-    let leader = served.nodes.leader().await.unwrap().0;
+async fn three(change: fn(Config) -> Config) -> (Cluster, [u64; 3]) {
+    let served = serve_counters_with(3, change).await;
+    let leader = served.leader().await;
     (served, [leader, leader % 3 + 1, (leader + 1) % 3 + 1])
 }
 
@@ -68,7 +72,7 @@ async fn every_node_reports_the_values_of_all() {
     }
     served.raft(other).advertise_url("https://0.0.0.0:8/raft");
     let status = served.raft(leader).status().await.unwrap();
-    let address = served.nodes.address(NodeId(other));
+    let address = served.address(other);
     let url = format!("https://{}:8/raft", address.rsplit_once(':').unwrap().0);
 
     // A report can contain older answers of the peers.
@@ -102,7 +106,7 @@ async fn every_node_reports_the_values_of_all() {
             let member = member(&report, id);
             assert_eq!(member["role"], role);
             assert_eq!(member["url"], served.servers[&id].url());
-            assert_eq!(member["address"], served.nodes.address(NodeId(id)));
+            assert_eq!(member["address"], served.address(id));
             assert_eq!(member["library_version"], local.versions.supported_library);
             assert_eq!(member["latency_counts"][19], proposals);
             assert!(member["disk_sync_ms"].as_f64().unwrap() > 0.0);
@@ -120,7 +124,7 @@ async fn every_node_reports_the_values_of_all() {
 
 #[tokio::test]
 async fn a_node_reports_its_disk_and_subscribers_and_limits_its_lists() {
-    let served = Served::counters(1).await;
+    let served = serve_counters(1).await;
     let raft = served.raft(1);
     let http = served.http(1);
     let mut subscribers = Vec::new();
@@ -164,7 +168,7 @@ async fn a_node_reports_its_disk_and_subscribers_and_limits_its_lists() {
 
 #[tokio::test]
 async fn a_blocked_state_machine_does_not_block_a_report() {
-    let served = Served::counters(1).await;
+    let served = serve_counters(1).await;
     let raft = served.raft(1);
     let http = served.http(1);
     report(&http, |it| it["node"]["age_ms"].is_u64()).await;
@@ -202,8 +206,8 @@ async fn the_history_has_causes_and_missing_nodes_are_named() {
     raft.promote(NodeId(third)).await.unwrap();
     report(&http, is_healthy).await;
 
-    served.nodes.disconnect(NodeId(second));
-    let leader = served.nodes.leader().await.unwrap().0;
+    served.disconnect(second);
+    let leader = served.leader().await;
     let verdict = format!("Node {leader} leads. The cluster stops if a voter fails.");
     let seen = report(&http, |it| {
         it["verdict"] == verdict && it["tolerance"]["healthy"] == 2
@@ -231,7 +235,7 @@ async fn the_history_has_causes_and_missing_nodes_are_named() {
         assert!(seen["reason"].as_str().unwrap().contains(&text), "{seen}");
     }
 
-    served.nodes.reconnect(NodeId(second));
+    served.reconnect(second);
     let seen = report(&http, |it| {
         event(it, "stepped_down", second)["cause"] == "lost contact with the majority"
     })
@@ -298,7 +302,7 @@ async fn frozen_nodes_do_not_delay_a_report_and_large_ids_are_exact() {
 
 #[tokio::test]
 async fn the_stream_continues_without_a_leader_and_ends_with_the_node() {
-    let mut served = Served::plain(3).await;
+    let mut served = serve_plain(3).await;
     let http = served.http(1).with("accept", "text/event-stream");
     let socket = TcpStream::connect(&http.address).await.unwrap();
     let response = http.open_on(socket, "GET", "/v1/cluster", "").await;
@@ -324,13 +328,13 @@ async fn the_stream_continues_without_a_leader_and_ends_with_the_node() {
 
     assert_eq!(next().await.unwrap().0, "event: cluster");
 
-    served.nodes.disconnect(NodeId(1));
+    served.disconnect(1);
     in_time(async { while !next().await.unwrap().1["node"]["leader"].is_null() {} }).await;
     for _ in 0..3 {
         assert!(next().await.unwrap().1["node"]["leader"].is_null());
     }
 
-    served.nodes.kill(NodeId(1)).await.unwrap();
+    served.kill(1).await;
     let end = eventually(async || next().await.filter(|(name, _)| name == "event: end")).await;
     assert_eq!(end.1["code"], "shutting_down");
     assert_eq!(next().await, None);
@@ -355,7 +359,7 @@ mod slow {
         .await;
         let http = served.http(follower);
 
-        served.nodes.disconnect(NodeId(late));
+        served.disconnect(late);
         report(&http, |it| member(it, late)["state"] == "unreachable").await;
         for key in 0..12 {
             add(&served.raft(leader), format!("{key:02}").repeat(50_000)).await;
@@ -370,7 +374,7 @@ mod slow {
         })
         .await;
 
-        served.nodes.reconnect(NodeId(late));
+        served.reconnect(late);
         let has_begun = |it: &Value| {
             let late = member(it, late);
             let received = late["snapshot_received_bytes"].as_u64();
@@ -409,11 +413,8 @@ async fn health_checks_do_not_quote_why_a_node_has_failed() {
         }
     }
 
-    let nodes = crate::support::single_node()
-        .start_with(|| Panics)
-        .await
-        .unwrap();
-    let cluster = Served::serve(nodes, 1, raft_http::Api::of::<Panics>, |config| config).await;
+    let nodes = Cluster::in_folders(1).run_with(|| Panics).await;
+    let cluster = nodes.serve(raft_http::Api::of::<Panics>).await;
     let http = cluster.http(1);
     http.post("/v1/commands", json!("confidential")).await;
     cluster.raft(1).ended().await.unwrap_err();

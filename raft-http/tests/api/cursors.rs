@@ -3,13 +3,13 @@
 use raft_actor::Position;
 use serde_json::json;
 
-use crate::support::{Served, eventually};
+use crate::support::{Connect as _, eventually, serve_counters};
 
 const FORGET: &str = "/v1/node/forget-cursor";
 
 #[tokio::test]
 async fn a_cursor_is_listed_and_can_be_deleted_once_it_is_unused() {
-    let served = Served::counters(1).await;
+    let served = serve_counters(1).await;
     let http = served.http(1);
     let name = "../a b";
     let cursor = Position::Cursor(name.into());

@@ -7,7 +7,7 @@ use raft_http::axum::routing::get;
 use raft_http::{Access, Api, HttpConfig, Right, Server};
 use ring::digest::{SHA256, digest};
 
-use crate::support::{Http, Served};
+use crate::support::{Http, serve_plain};
 
 /// How the page of a node that is starting replaces itself.
 const RELOAD: &str = "onReport(() => location.reload())";
@@ -44,7 +44,7 @@ async fn the_page_needs_no_token_and_gets_its_panels_with_the_node() {
     let http = Http::new(server.addresses()[0]);
     assert!(page(&http).await.contains(RELOAD));
 
-    let cluster = Served::plain(1).await;
+    let cluster = serve_plain(1).await;
     let api = Api::new()
         .dashboard_panel("#one {}\r\n", "one();\r\n// A comment")
         .dashboard_panel("#two {}", "two();");
@@ -63,7 +63,7 @@ async fn the_page_needs_no_token_and_gets_its_panels_with_the_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_the_dashboard_a_program_has_its_own_root() {
-    let cluster = Served::plain(1).await;
+    let cluster = serve_plain(1).await;
     let own = Router::new().route("/", get(async || "own"));
     let api = Api::new().without_dashboard().routes(Right::Read, own);
     let server = raft_http::serve("127.0.0.1:0", cluster.raft(1), api)

@@ -5,9 +5,10 @@ use raft_http::wire::{Effect, Problem};
 use raft_http::{Api, Client};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
+use test_cluster::Cluster;
 use test_support::TIMEOUT;
 
-use crate::support::{Counters, Http, Served, single_node};
+use crate::support::{Connect as _, Counters, Http};
 
 /// Opens a session, and returns its first proposal id.
 async fn new_proposal_id(http: &Http) -> String {
@@ -17,8 +18,8 @@ async fn new_proposal_id(http: &Http) -> String {
 
 #[tokio::test]
 async fn a_rejected_request_for_an_applied_proposal_has_an_unknown_effect() {
-    let nodes = single_node().start_with(Counters::default).await.unwrap();
-    let cluster = Served::serve(nodes, 1, Api::of::<Counters>, |config| config).await;
+    let nodes = Cluster::in_folders(1).run_with(Counters::default).await;
+    let cluster = nodes.serve(Api::of::<Counters>).await;
     let http = cluster.http(1);
     let id = new_proposal_id(&http).await;
     http.with("raft-proposal", &id)
@@ -68,8 +69,8 @@ impl SimpleStateMachine for Sum {
 
 #[tokio::test]
 async fn a_command_whose_response_cannot_be_encoded_is_reported_as_applied() {
-    let nodes = single_node().start_with(Sum::default).await.unwrap();
-    let cluster = Served::serve(nodes, 1, Api::of::<Sum>, |config| config).await;
+    let nodes = Cluster::in_folders(1).run_with(Sum::default).await;
+    let cluster = nodes.serve(Api::of::<Sum>).await;
     let http = cluster.http(1);
     let id = new_proposal_id(&http).await;
 
@@ -88,8 +89,8 @@ async fn a_command_whose_response_cannot_be_encoded_is_reported_as_applied() {
 
 #[tokio::test]
 async fn a_resumed_session_settles_a_command_whose_response_cannot_be_encoded() {
-    let nodes = single_node().start_with(Sum::default).await.unwrap();
-    let cluster = Served::serve(nodes, 1, Api::of::<Sum>, |config| config).await;
+    let nodes = Cluster::in_folders(1).run_with(Sum::default).await;
+    let cluster = nodes.serve(Api::of::<Sum>).await;
     let client = Client::new([cluster.http(1).address])
         .unwrap()
         .with_timeout(TIMEOUT);

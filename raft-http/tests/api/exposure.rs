@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use test_support::write_private;
 
 use crate::access::{Ca, https, new_ca, write_certificate};
-use crate::support::{Http, Served, eventually, warning};
+use crate::support::{Connect as _, Http, eventually, serve_plain_with, warning};
 
 fn set_mode(path: impl AsRef<Path>, mode: u32) {
     fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
@@ -103,7 +103,7 @@ fn a_server_does_not_start_with_a_key_or_tokens_that_every_user_can_read() {
 #[tokio::test]
 async fn a_running_server_revokes_a_token_with_a_readable_file_and_warns() {
     let files = Files::new();
-    let cluster = Served::plain_with(1, |config| files.with_tokens(config)).await;
+    let cluster = serve_plain_with(1, |config| files.with_tokens(config)).await;
     let raft = cluster.raft(1);
     let status = async |token| {
         let http = cluster
@@ -126,7 +126,7 @@ async fn a_running_server_revokes_a_token_with_a_readable_file_and_warns() {
 #[tokio::test]
 async fn a_running_server_loads_a_readable_key_and_warns() {
     let files = Files::new();
-    let cluster = Served::plain_with(1, |_| files.https()).await;
+    let cluster = serve_plain_with(1, |_| files.https()).await;
     let raft = cluster.raft(1);
 
     let renewed = new_ca();

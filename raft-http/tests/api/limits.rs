@@ -3,17 +3,18 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use raft_actor::testing::TestCluster;
-use raft_actor::{EntryContext, NodeId, Raft, SimpleStateMachine};
+use raft_actor::{EntryContext, Raft, SimpleStateMachine};
 use raft_http::axum::{self, Router, routing::post};
 use raft_http::{Api, Right};
 use serde_json::json;
+use test_cluster::Cluster;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::operation::log;
 use crate::support::{
-    Http, PATIENCE, SHORT_TIMEOUT, Served, eventually, in_time, patient_cluster, warning,
+    Connect as _, Http, PATIENCE, SHORT_TIMEOUT, eventually, in_time, serve_plain,
+    serve_plain_with, warning,
 };
 
 pub(crate) const MIB: usize = 1 << 20;
@@ -37,7 +38,7 @@ async fn status_line(mut stream: TcpStream) -> String {
 
 #[tokio::test]
 async fn requests_that_are_too_large_or_too_deep_are_refused() {
-    let cluster = Served::plain(1).await;
+    let cluster = serve_plain(1).await;
     let http = cluster.http(1);
     let bytes = http.with("content-type", "application/octet-stream");
     bytes.send("POST", "/v1/commands", vec![0; MIB]).await.ok();
@@ -82,7 +83,7 @@ async fn requests_that_are_too_large_or_too_deep_are_refused() {
 
 #[tokio::test]
 async fn unfinished_large_requests_do_not_block_small_ones() {
-    let cluster = Served::plain(1).await;
+    let cluster = serve_plain(1).await;
     let http = cluster
         .http(1)
         .with("content-type", "application/octet-stream");
@@ -118,12 +119,9 @@ async fn small_requests_that_wait_count_with_all_their_commands_and_queries() {
         ("/v1/queries", "application/x-ndjson", queries, 1100),
     ] {
         assert!(body.len() < 16 << 10, "the body alone does not count");
-        let nodes = patient_cluster(2)
-            .start_with(Padding::default)
-            .await
-            .unwrap();
+        let nodes = Cluster::in_folders(2).run_with(Padding::default).await;
         let api = || Api::of::<Padding>().queries(|_: &Padding, _: u8| ());
-        let cluster = Served::serve(nodes, 1, api, |config| config).await;
+        let cluster = nodes.serve(api).await;
         let http = cluster.http(1).with("content-type", content_type);
         http.send("POST", path, body.clone()).await.ok();
 
@@ -155,10 +153,8 @@ async fn small_requests_that_wait_count_with_all_their_commands_and_queries() {
 
 #[tokio::test]
 async fn requests_do_not_wait_for_ever_while_the_cluster_forms() {
-    let nodes = TestCluster::new(2).unwrap();
-    let config = nodes
-        .config(NodeId(1))
-        .propose_timeout(Duration::from_millis(200));
+    let nodes = Cluster::in_folders(2);
+    let config = nodes.config(1).propose_timeout(Duration::from_millis(200));
     let raft = Raft::start(config).await.unwrap();
     let server = raft_http::serve("127.0.0.1:0", &raft, Api::new())
         .await
@@ -189,12 +185,9 @@ async fn a_query_that_waits_is_not_kept_in_its_parsed_form() {
         }
     }
 
-    let nodes = patient_cluster(1)
-        .start_with(Padding::default)
-        .await
-        .unwrap();
+    let nodes = Cluster::in_folders(1).run_with(Padding::default).await;
     let api = || Api::of::<Padding>().queries(|_: &Padding, _: Query| 7);
-    let cluster = Served::serve(nodes, 1, api, |config| config).await;
+    let cluster = nodes.serve(api).await;
     let http = cluster.http(1);
 
     // The query cannot start while this read blocks the state machine.
@@ -232,7 +225,7 @@ impl SimpleStateMachine for Padding {
 #[tokio::test]
 async fn at_the_connection_limit_clients_are_refused_and_operators_are_served() {
     log();
-    let cluster = Served::plain_with(1, |config| config.max_connections(10)).await;
+    let cluster = serve_plain_with(1, |config| config.max_connections(10)).await;
     let http = cluster.http(1);
     let mut busy = Vec::new();
     for _ in 0..100 {
@@ -269,7 +262,7 @@ async fn a_new_client_replaces_the_connection_that_has_been_idle_longest() {
         "GET /livez HTTP/1.1\r\nhost: ",
         "",
     ] {
-        let cluster = Served::plain_with(1, |config| config.max_connections(2)).await;
+        let cluster = serve_plain_with(1, |config| config.max_connections(2)).await;
         let http = cluster.http(1);
         let mut idle = Vec::new();
         for _ in 0..2 {
@@ -291,7 +284,7 @@ async fn a_new_client_replaces_the_connection_that_has_been_idle_longest() {
 
 #[tokio::test]
 async fn a_new_client_replaces_one_that_has_left_while_it_waited_for_the_log() {
-    let cluster = Served::plain_with(1, |config| config.max_connections(1)).await;
+    let cluster = serve_plain_with(1, |config| config.max_connections(1)).await;
     let http = cluster.http(1);
     let mut poll = TcpStream::connect(&http.address).await.unwrap();
     poll.write_all(b"GET /v1/log?wait=60 HTTP/1.1\r\n\r\n")
@@ -311,7 +304,7 @@ async fn a_new_client_replaces_one_that_has_left_while_it_waited_for_the_log() {
 #[tokio::test]
 async fn a_connection_may_be_idle_for_longer_than_its_headers_may_take() {
     let timeout = SHORT_TIMEOUT;
-    let cluster = Served::plain_with(1, |config| {
+    let cluster = serve_plain_with(1, |config| {
         config.idle_timeout(timeout).keep_alive(PATIENCE * 2)
     })
     .await;
@@ -343,7 +336,7 @@ async fn a_connection_may_be_idle_for_longer_than_its_headers_may_take() {
 
 #[tokio::test]
 async fn a_client_that_closes_its_half_of_the_connection_gets_its_answer() {
-    let cluster = Served::plain(1).await;
+    let cluster = serve_plain(1).await;
     let mut stream = begin_command(&cluster.http(1), "content-length: 1", b"x").await;
     stream.shutdown().await.unwrap();
     assert_eq!(status_line(stream).await, "HTTP/1.1 200");
@@ -352,7 +345,7 @@ async fn a_client_that_closes_its_half_of_the_connection_gets_its_answer() {
 #[tokio::test]
 async fn a_connection_without_a_complete_request_is_closed() {
     let cluster =
-        Served::plain_with(1, |config| config.idle_timeout(Duration::from_millis(200))).await;
+        serve_plain_with(1, |config| config.idle_timeout(Duration::from_millis(200))).await;
     for sent in [
         "",
         "GET /livez HTTP/1.1\r\nhost: ",
@@ -370,10 +363,7 @@ mod slow {
     #[tokio::test]
     #[ignore = "slow"]
     async fn responses_and_own_routes_have_limits() {
-        let nodes = patient_cluster(1)
-            .start_with(Padding::default)
-            .await
-            .unwrap();
+        let nodes = Cluster::in_folders(1).run_with(Padding::default).await;
         let api = || {
             let own = Router::new().route(
                 "/own",
@@ -381,7 +371,7 @@ mod slow {
             );
             Api::of::<Padding>().routes(Right::Read, own)
         };
-        let cluster = Served::serve(nodes, 1, api, |config| config).await;
+        let cluster = nodes.serve(api).await;
         let http = cluster.http(1);
         let results = http
             .post(

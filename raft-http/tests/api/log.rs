@@ -7,12 +7,16 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use raft_actor::{LogIndex, NodeId, OpenSession, Raft, SnapshotPolicy};
+use raft_actor::{LogIndex, OpenSession, Raft, SnapshotPolicy};
 use raft_http::Server;
 use serde_json::{Value, json};
+use test_cluster::Cluster;
 use tokio::net::TcpSocket;
 
-use crate::support::{Counters, Http, PATIENCE, Served, eventually, in_time, patient};
+use crate::support::{
+    Connect as _, Counters, Http, PATIENCE, eventually, in_time, serve_counters,
+    serve_counters_with, serve_plain, serve_plain_with,
+};
 
 #[derive(Debug, Default)]
 struct Event {
@@ -142,7 +146,7 @@ async fn propose(raft: &Raft, commands: impl IntoIterator<Item = impl ToString>)
 
 #[tokio::test]
 async fn pages_and_streams_leave_out_refused_commands_and_move_past_them() {
-    let served = Served::counters(1).await;
+    let served = serve_counters(1).await;
     let http = served.http(1);
     let mut stream = Events::open(&http, "after=start").await;
     let add = async |by: u64| {
@@ -181,7 +185,7 @@ async fn pages_and_streams_leave_out_refused_commands_and_move_past_them() {
 
 #[tokio::test]
 async fn pages_continue_on_any_node_and_mark_refused_commands_on_request() {
-    let served = Served::counters(3).await;
+    let served = serve_counters(3).await;
     let session = served.http(1).send("POST", "/v1/sessions", "").await.ok();
     // The second request repeats the first, and must not appear.
     for (sequence, by) in [(1, 5), (1, 5), (2, 0), (3, 7)] {
@@ -222,7 +226,7 @@ async fn pages_continue_on_any_node_and_mark_refused_commands_on_request() {
 
 #[tokio::test]
 async fn a_position_ahead_of_the_node_waits() {
-    let served = Served::plain(1).await;
+    let served = serve_plain(1).await;
     let http = served.http(1);
     let raft = served.raft(1);
     let ahead = format!("after={}", propose(&raft, [0]).await + 2);
@@ -244,7 +248,7 @@ async fn a_position_ahead_of_the_node_waits() {
 
 #[tokio::test]
 async fn an_idle_stream_starts_at_once_and_reports_progress() {
-    let served = Served::plain(1).await;
+    let served = serve_plain(1).await;
     let old = propose(&served.raft(1), ["1"]).await;
     let mut events = Events::open(&served.http(1), "after=now").await;
     // If the first event were the periodic one, this command would arrive before it.
@@ -268,7 +272,7 @@ async fn an_idle_stream_starts_at_once_and_reports_progress() {
 
 #[tokio::test]
 async fn any_command_arrives_unchanged_with_its_own_id() {
-    let served = Served::plain(1).await;
+    let served = serve_plain(1).await;
     let long = vec![b'\n'; 600_000];
     let commands: [&[u8]; 9] = [
         b"a\nb",
@@ -317,7 +321,7 @@ async fn any_command_arrives_unchanged_with_its_own_id() {
 
 /// Reads 100 commands in each round, and then moves on to the next node.
 async fn resume_under_load(rounds: u64) {
-    let served = Served::plain(3).await;
+    let served = serve_plain(3).await;
     let raft = served.raft(1);
     let writer = tokio::spawn(async move {
         for first in (0..rounds * 100).step_by(20) {
@@ -348,7 +352,7 @@ async fn a_compacted_position_is_refused_and_a_query_gives_a_new_one() {
         margin_entries: 2,
         ..SnapshotPolicy::default()
     };
-    let served = Served::counters_with(1, move |config| {
+    let served = serve_counters_with(1, move |config| {
         config.snapshots(policy).keep_log(Duration::ZERO)
     })
     .await;
@@ -396,8 +400,8 @@ async fn a_compacted_position_is_refused_and_a_query_gives_a_new_one() {
 
 #[tokio::test]
 async fn bad_parameters_and_positions_of_other_clusters_are_refused() {
-    let served = Served::plain(1).await;
-    let other = Served::plain(1).await;
+    let served = serve_plain(1).await;
+    let other = serve_plain(1).await;
     let foreign = page(&other.http(1), "after=now").await["next"].clone();
 
     for http in [
@@ -441,7 +445,7 @@ async fn a_server_without_a_node_ends_streams_but_refuses_pages() {
 
 #[tokio::test]
 async fn a_stream_names_its_charset_and_resumes_from_a_parameter() {
-    let cluster = Served::plain(1).await;
+    let cluster = serve_plain(1).await;
     let http = cluster.http(1);
     let text = json!("Zoë \u{85}\u{2028}\u{2029}");
     let first = http.post("/v1/commands", json!(1)).await.ok();
@@ -470,7 +474,7 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "slow"]
     async fn stalled_readers_give_up_their_memory_for_others() {
-        let served = Served::plain_with(1, |config| config.idle_timeout(10 * PATIENCE)).await;
+        let served = serve_plain_with(1, |config| config.idle_timeout(10 * PATIENCE)).await;
         let command = json!("x".repeat(1_000_000));
         for _ in 0..8 {
             propose(&served.raft(1), [&command]).await;
@@ -519,13 +523,11 @@ mod slow {
     #[tokio::test]
     #[ignore = "slow"]
     async fn a_stream_that_falls_behind_the_log_ends_without_a_gap() {
-        let nodes = raft_actor::testing::TestCluster::new(1)
-            .unwrap()
-            .configure(|config| patient(config).retention(1))
-            .start()
-            .await
-            .unwrap();
-        let served = Served::serve(nodes, 1, raft_http::Api::new, |config| config).await;
+        let nodes = Cluster::in_folders(1)
+            .configure(|config| config.retention(1))
+            .run()
+            .await;
+        let served = nodes.serve(raft_http::Api::new).await;
         let raft = served.raft(1);
 
         let mut events = Events::open(&served.http(1), "after=last:0").await;
@@ -557,8 +559,8 @@ mod slow {
     #[tokio::test]
     #[ignore = "slow"]
     async fn a_node_with_a_blocked_state_machine_ends_its_streams() {
-        let served = Served::counters(3).await;
-        let leader = served.nodes.leader().await.unwrap().0;
+        let served = serve_counters(3).await;
+        let leader = served.leader().await;
         let follower = leader % 3 + 1;
         let mut blocked = Events::open(&served.http(follower), "after=now").await;
         let start = blocked.expect("progress").await;
@@ -585,15 +587,15 @@ mod slow {
     #[tokio::test]
     #[ignore = "slow"]
     async fn only_a_node_that_stays_without_a_leader_ends_its_streams() {
-        let mut served = Served::plain(3).await;
-        let old = served.nodes.leader().await.unwrap().0;
+        let mut served = serve_plain(3).await;
+        let old = served.leader().await;
         let other = old % 3 + 1;
         let third = (old + 1) % 3 + 1;
         let mut cut_off = Events::open(&served.http(old), "after=now").await;
         let mut surviving = Events::open(&served.http(other), "after=now").await;
         let start = cut_off.expect("progress").await;
 
-        served.nodes.disconnect(NodeId(old));
+        served.disconnect(old);
         let http = served.http(old);
         let query = "/v1/log?after=now&wait=60";
         let (_, waited) = tokio::join!(cut_off.expect_end("no_leader"), http.get(query));
@@ -603,14 +605,14 @@ mod slow {
         let mut resumed = Events::open(&served.http(other), &after(&start["position"])).await;
         assert_eq!(resumed.expect("command").await["command"], 7);
 
-        served.nodes.disconnect(NodeId(third));
+        served.disconnect(third);
         resumed.expect_end("no_leader").await;
     }
 
     #[tokio::test]
     #[ignore = "slow"]
     async fn streams_end_when_the_server_or_the_node_stops() {
-        let mut served = Served::plain(2).await;
+        let mut served = serve_plain(2).await;
         let mut stalled = Events::open(&served.http(1), "").await;
         stalled.expect("progress").await;
         for _ in 0..8 {

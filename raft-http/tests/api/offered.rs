@@ -4,8 +4,9 @@ use raft_actor::{EntryContext, SimpleStateMachine};
 use raft_http::{Access, Api, Right};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use test_cluster::Cluster;
 
-use crate::support::{Counters, Http, Served, counters_api, single_node};
+use crate::support::{Connect as _, Counters, Http, counters_api};
 
 const CLIENT: &str = "the-token-of-a-client";
 const ADMIN: &str = "the-token-of-an-administrator";
@@ -23,12 +24,14 @@ impl SimpleStateMachine for Sum {
 }
 
 /// Starts a node, and returns it with a client that may read and write.
-async fn serve<M: SimpleStateMachine + Default>(api: impl Fn() -> Api) -> (Served, Http) {
+async fn serve<M: SimpleStateMachine + Default>(api: impl Fn() -> Api) -> (Cluster, Http) {
     let access = Access::new()
         .token(CLIENT, [Right::Read, Right::Write])
         .token(ADMIN, [Right::Admin]);
-    let nodes = single_node().start_with(M::default).await.unwrap();
-    let served = Served::serve(nodes, 1, api, |config| config.access(access.clone())).await;
+    let nodes = Cluster::in_folders(1).run_with(M::default).await;
+    let served = nodes
+        .serve_with(api, |config| config.access(access.clone()))
+        .await;
     let client = served
         .http(1)
         .with("authorization", &format!("Bearer {CLIENT}"));

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::access::{https, new_ca, write_certificate};
 use crate::log::Events;
-use crate::support::{Served, eventually};
+use crate::support::{Connect as _, eventually, serve_plain_with};
 
 /// Returns what all tests have logged since the first call.
 pub(crate) fn log() -> String {
@@ -41,7 +41,7 @@ async fn requests_are_counted_by_route_and_logged_with_the_name_of_their_token()
     const TOKEN: &str = "a-token-that-is-never-logged";
     log();
     let access = Access::new().named_token("deploy job", TOKEN, [Right::Read, Right::Admin]);
-    let cluster = Served::plain_with(1, |config| {
+    let cluster = serve_plain_with(1, |config| {
         config.access(access.clone()).max_connections(50)
     })
     .await;
@@ -101,7 +101,7 @@ async fn a_changed_file_of_tokens_applies_at_once_and_ends_revoked_streams() {
     };
     write(&["old", "kept"]);
     let cluster =
-        Served::plain_with(1, |config| config.access(Access::new().token_file(&file))).await;
+        serve_plain_with(1, |config| config.access(Access::new().token_file(&file))).await;
     let http = |name| {
         cluster
             .http(1)
@@ -147,7 +147,7 @@ async fn certificates_have_an_expiry_and_a_name() {
     let file = |name| folder.path().join(name);
     write_certificate(&ca, folder.path());
     std::fs::write(file("ca"), ca.pem()).unwrap();
-    let cluster = Served::plain_with(1, |config| {
+    let cluster = serve_plain_with(1, |config| {
         config
             .tls(file("pem"), file("key"))
             .client_ca(file("ca"), [Right::Admin])

@@ -10,9 +10,10 @@ use http_body_util::BodyExt as _;
 use raft_http::axum::{Router, body::Body, routing::get};
 use raft_http::{Access, Api, Right};
 use serde_json::json;
+use test_cluster::Cluster;
 use tokio::net::TcpStream;
 
-use crate::support::{Http, Served, in_time, single_node};
+use crate::support::{Connect as _, Http, in_time};
 
 const TOKEN: &str = "the-old-secret-token";
 
@@ -20,13 +21,15 @@ fn with_token(http: &Http, token: &str) -> Http {
     http.with("authorization", &format!("Bearer {token}"))
 }
 
-async fn serve(access: Access, api: impl Fn() -> Api) -> Served {
-    let nodes = single_node().start().await.unwrap();
-    Served::serve(nodes, 1, api, |config| config.access(access.clone())).await
+async fn serve(access: Access, api: impl Fn() -> Api) -> Cluster {
+    let nodes = Cluster::in_folders(1).run().await;
+    nodes
+        .serve_with(api, |config| config.access(access.clone()))
+        .await
 }
 
 /// Starts a node whose token file gives [`TOKEN`] the permission `read`.
-async fn serve_with_token_file(file: &Path, api: impl Fn() -> Api) -> Served {
+async fn serve_with_token_file(file: &Path, api: impl Fn() -> Api) -> Cluster {
     test_support::write_private(file, format!("read {TOKEN}"));
 
     serve(Access::new().token_file(file), api).await

@@ -11,11 +11,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use http::StatusCode;
-use raft_actor::NodeId;
 use raft_http::axum::response::{IntoResponse as _, Response};
 use raft_http::wire::{Applied, Code, Effect, Problem};
 use raft_http::{Access, Api, Client, ClientError, LogEvent, axum};
 use serde_json::{Value, json};
+use test_cluster::Cluster;
 use test_support::asynchronous::wait_until;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -26,7 +26,8 @@ use crate::proxies::{
     Batches, Received, add, broken, connect, failure, lengths, patient, proxy, start, sum, total,
 };
 use crate::support::{
-    Add, Http, PATIENCE, SHORT_TIMEOUT, Served, counters_api, eventually, in_time, patient_cluster,
+    Add, Connect as _, Http, PATIENCE, SHORT_TIMEOUT, counters_api, eventually, in_time,
+    serve_counters, serve_counters_with,
 };
 
 type Outcome = Result<Applied, ClientError>;
@@ -48,7 +49,7 @@ fn start_calls(client: &Client, count: usize) -> impl Future<Output = Vec<Outcom
 }
 
 /// Connects through a proxy that passes each batch to the test. The first call shows the client that responses are small.
-async fn connect_after_one_call(cluster: &Served) -> (Client, Batches) {
+async fn connect_after_one_call(cluster: &Cluster) -> (Client, Batches) {
     let (url, mut batches) = Batches::start(cluster).await;
     let client = connect([url]);
     batches.serve(client.propose(add(1))).await.0.unwrap();
@@ -64,7 +65,7 @@ async fn next_two(batches: &mut Batches) -> [(Received, oneshot::Sender<Response
 
 #[tokio::test]
 async fn a_batch_waits_for_its_predecessor_on_any_node() {
-    let cluster = Served::counters(3).await;
+    let cluster = serve_counters(3).await;
     for (first_node, second_node) in [(1, 1), (1, 2), (2, 3), (3, 1)] {
         let first_node = cluster.http(first_node);
         let second_node = cluster.http(second_node);
@@ -89,10 +90,10 @@ async fn a_batch_waits_for_its_predecessor_on_any_node() {
 
 #[tokio::test]
 async fn a_batch_is_accepted_before_its_predecessor_is_applied() {
-    let mut cluster = Served::counters(3).await;
+    let mut cluster = serve_counters(3).await;
     let node = cluster.http(1);
     let session = open_session(&node).await;
-    cluster.nodes.disconnect(NodeId(1));
+    cluster.disconnect(1);
 
     let first = node.post("/v1/batches", batch(&session, 1, 0));
     let second = eventually(async || {
@@ -103,7 +104,7 @@ async fn a_batch_is_accepted_before_its_predecessor_is_applied() {
         let raft = cluster.raft(1);
         let both_wait = async || raft.status().await.unwrap().proposals_waiting == 2;
         wait_until("the node to accept both batches", both_wait).await;
-        cluster.nodes.reconnect(NodeId(1));
+        cluster.reconnect(1);
     };
 
     let (_, second, ()) = tokio::join!(first, second, reconnect);
@@ -112,7 +113,7 @@ async fn a_batch_is_accepted_before_its_predecessor_is_applied() {
 
 #[tokio::test]
 async fn batches_whose_predecessor_never_comes_are_refused_and_harm_no_other_client() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let node = cluster.http(1);
     let session = open_session(&node).await;
     let client = connect([&node.address]);
@@ -134,7 +135,7 @@ async fn batches_whose_predecessor_never_comes_are_refused_and_harm_no_other_cli
 
 #[tokio::test]
 async fn a_batch_with_a_predecessor_needs_ids_of_one_session() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let node = cluster.http(1);
     let with_id = |session: String| json!({"proposal": session + ".1", "command": add(1)});
     let own = with_id(open_session(&node).await);
@@ -150,7 +151,7 @@ async fn a_batch_with_a_predecessor_needs_ids_of_one_session() {
 
 #[tokio::test]
 async fn many_calls_are_divided_between_two_batches_in_flight() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let (client, mut batches) = connect_after_one_call(&cluster).await;
     let calls = start_calls(&client, 1000);
 
@@ -178,7 +179,7 @@ async fn many_calls_are_divided_between_two_batches_in_flight() {
 
 #[tokio::test]
 async fn calls_that_start_later_do_not_wait_for_the_only_batch_in_flight() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let (client, mut batches) = connect_after_one_call(&cluster).await;
     let mut calls: Vec<_> = (0..1000).map(|_| start(client.propose(add(1)))).collect();
     let held = next_two(&mut batches).await;
@@ -196,7 +197,7 @@ async fn calls_that_start_later_do_not_wait_for_the_only_batch_in_flight() {
 
 #[tokio::test]
 async fn few_calls_share_one_batch() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let (client, mut batches) = connect_after_one_call(&cluster).await;
     let (_, seen) = batches.serve(start_calls(&client, 200)).await;
     assert_eq!(lengths(&seen), [200]);
@@ -205,8 +206,8 @@ async fn few_calls_share_one_batch() {
 
 #[tokio::test]
 async fn both_batches_share_the_limit_for_responses() {
-    let nodes = patient_cluster(1).start_with(Padding::default).await;
-    let cluster = Served::serve(nodes.unwrap(), 1, Api::of::<Padding>, |config| config).await;
+    let nodes = Cluster::in_folders(1).run_with(Padding::default).await;
+    let cluster = nodes.serve(Api::of::<Padding>).await;
     let (url, mut batches) = Batches::start(&cluster).await;
     let client = connect([url]);
 
@@ -228,7 +229,7 @@ async fn both_batches_share_the_limit_for_responses() {
 /// Responses can suddenly become larger, and the cluster must still be able to store those of both batches.
 #[tokio::test]
 async fn both_batches_share_the_limit_for_commands() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let (client, mut batches) = connect_after_one_call(&cluster).await;
     let _calls = start_calls(&client, 3000);
     let held = next_two(&mut batches).await;
@@ -240,7 +241,7 @@ async fn both_batches_share_the_limit_for_commands() {
 
 #[tokio::test]
 async fn the_second_batch_does_not_wait_for_one_whose_calls_are_dropped() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let (client, mut batches) = connect_after_one_call(&cluster).await;
     let client = client.with_timeout(PATIENCE / 2);
     let dropped = start_calls(&client, 500);
@@ -260,7 +261,7 @@ fn unknown_field() -> Response {
 /// the second batch in vain.
 #[tokio::test]
 async fn a_refused_batch_is_repeated_at_once_and_may_have_been_applied() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let (client, mut batches) = connect_after_one_call(&cluster).await;
     let calls = start_calls(&client, 300);
     let [(first, answer), _unanswered] = next_two(&mut batches).await;
@@ -279,7 +280,7 @@ async fn a_refused_batch_is_repeated_at_once_and_may_have_been_applied() {
 
 /// Starts a proxy that refuses the field `after`, as the servers of earlier releases do. Also returns the batches that it
 /// has forwarded.
-async fn earlier_release(cluster: &Served) -> (Client, Arc<Mutex<Vec<Value>>>) {
+async fn earlier_release(cluster: &Cluster) -> (Client, Arc<Mutex<Vec<Value>>>) {
     let node = cluster.http(1);
     let forwarded = Arc::new(Mutex::new(Vec::new()));
     let record = Arc::clone(&forwarded);
@@ -299,7 +300,7 @@ async fn earlier_release(cluster: &Served) -> (Client, Arc<Mutex<Vec<Value>>>) {
 
 #[tokio::test]
 async fn an_earlier_release_receives_whole_batches_one_at_a_time() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let (client, forwarded) = earlier_release(&cluster).await;
     client.propose(add(1)).await.unwrap();
 
@@ -310,7 +311,7 @@ async fn an_earlier_release_receives_whole_batches_one_at_a_time() {
 
 #[tokio::test]
 async fn an_earlier_release_does_not_fail_a_command_that_fills_a_batch() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let (client, _) = earlier_release(&cluster).await;
     client.propose(add(1)).await.unwrap();
 
@@ -322,7 +323,7 @@ async fn an_earlier_release_does_not_fail_a_command_that_fills_a_batch() {
 
 #[tokio::test]
 async fn both_batches_move_to_a_new_session_in_order() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let (client, mut batches) = connect_after_one_call(&cluster).await;
     let calls = start_calls(&client, 1000);
     let held = next_two(&mut batches).await;
@@ -340,8 +341,7 @@ async fn both_batches_move_to_a_new_session_in_order() {
 
 #[tokio::test]
 async fn a_batch_does_not_overtake_the_parts_of_one_beyond_the_limits() {
-    let cluster =
-        Served::counters_with(1, |config| config.max_pending_proposals(100, 8 * MIB)).await;
+    let cluster = serve_counters_with(1, |config| config.max_pending_proposals(100, 8 * MIB)).await;
     let node = cluster.http(1);
     let session = open_session(&node).await;
     let command =
@@ -358,7 +358,7 @@ async fn a_batch_does_not_overtake_the_parts_of_one_beyond_the_limits() {
 
 #[tokio::test]
 async fn both_batches_are_repeated_if_their_node_is_frozen() {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let (url, mut batches) = Batches::start(&cluster).await;
     let addresses = [url, cluster.http(1).address];
     let client = Client::with_config(patient(addresses).attempt_timeout(SHORT_TIMEOUT)).unwrap();
@@ -380,7 +380,7 @@ struct FaultyProxy {
 
 impl FaultyProxy {
     /// Serves each node with a router, which still answers after the node was killed.
-    async fn new(cluster: &Served, seed: u64) -> Self {
+    async fn new(cluster: &Cluster, seed: u64) -> Self {
         let mut nodes = Vec::new();
         for id in 1..=3 {
             let router = raft_http::router(
@@ -477,7 +477,7 @@ async fn the_order_and_the_outcomes_survive_a_faulty_proxy_and_a_killed_leader()
 
     let seed = fastrand::u64(..);
     println!("seed {seed}");
-    let mut cluster = Served::counters(3).await;
+    let mut cluster = serve_counters(3).await;
     let faults = Arc::new(FaultyProxy::new(&cluster, seed).await);
     let url = proxy({
         let faults = Arc::clone(&faults);
@@ -498,15 +498,15 @@ async fn the_order_and_the_outcomes_survive_a_faulty_proxy_and_a_killed_leader()
     };
     let clients = stream::iter(0..CLIENTS).map(run_client).buffer_unordered(4);
 
-    let leader = cluster.nodes.leader().await.unwrap();
+    let leader = cluster.leader().await;
     let kill_leader = async {
         let is_busy = async || faults.batches_with_predecessor.load(Relaxed) >= 6;
         wait_until("batches with a predecessor", is_busy).await;
-        cluster.nodes.kill(leader).await.unwrap();
+        cluster.kill(leader).await;
     };
     let (results, ()) = tokio::join!(clients.collect::<Vec<_>>(), kill_leader);
 
-    let survivor = (1..=3).find(|id| NodeId(*id) != leader).unwrap();
+    let survivor = (1..=3).find(|id| *id != leader).unwrap();
     let log = read_log(&cluster.http(survivor)).await;
     let copies = faults.copies.lock().unwrap();
     for (key, outcomes) in results {
@@ -542,7 +542,7 @@ mod slow {
     #[tokio::test]
     #[ignore = "slow"]
     async fn a_session_that_may_have_expired_begins_with_one_batch() {
-        let cluster = Served::counters(1).await;
+        let cluster = serve_counters(1).await;
         let (client, mut batches) = connect_after_one_call(&cluster).await;
         sleep(Duration::from_secs(10)).await;
 

@@ -8,10 +8,11 @@ use raft_http::axum::{self, Router, body::Body};
 use raft_http::wire::{Code, Effect};
 use raft_http::{Client, ClientConfig, ClientError, Method};
 use serde_json::{Value, json};
+use test_cluster::Cluster;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::support::{Http, PATIENCE, Served, in_time};
+use crate::support::{Connect as _, Http, PATIENCE, in_time};
 
 pub(crate) fn add(by: u64) -> Value {
     json!({"key": "a", "by": by})
@@ -109,7 +110,7 @@ pub(crate) struct Batches(
 
 impl Batches {
     /// Starts a proxy that passes each batch to the test, which answers it.
-    pub(crate) async fn start(cluster: &Served) -> (String, Self) {
+    pub(crate) async fn start(cluster: &Cluster) -> (String, Self) {
         let node = cluster.http(1);
         let (hold, held) = mpsc::unbounded_channel();
         let url = proxy(async move |request| {

@@ -9,16 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
-use raft_actor::testing::TestCluster;
 use raft_actor::{Config, Fatal};
 use raft_http::Api;
 use serde_json::{Value, json};
+use test_cluster::Cluster;
 use tokio::task::JoinHandle;
 
 use self::merged::Lines;
-use crate::support::{
-    Answer, Counters, Http, PATIENCE, Served, eventually, in_time, patient_cluster,
-};
+use crate::support::{Answer, Connect as _, Counters, Http, PATIENCE, eventually, in_time};
 
 /// Counts the calls of both closures, and blocks the query `"wait"` until `released` is 1.
 #[derive(Default)]
@@ -52,7 +50,7 @@ fn answer(probe: &Probe, counters: &Counters, query: &str, now_ms: u64) -> Resul
 }
 
 /// Starts a node whose counter `a` is 1.
-async fn start(change: fn(Config) -> Config) -> (Served, Http, Arc<Probe>) {
+async fn start(change: fn(Config) -> Config) -> (Cluster, Http, Arc<Probe>) {
     let probe = Arc::new(Probe::default());
     let api = || {
         let first = Arc::clone(&probe);
@@ -62,13 +60,11 @@ async fn start(change: fn(Config) -> Config) -> (Served, Http, Arc<Probe>) {
             move |counters, query: String, now_ms| answer(&second, &counters, &query, now_ms),
         )
     };
-    let nodes = TestCluster::new(1)
-        .unwrap()
-        .configure(move |config| change(config.propose_timeout(PATIENCE)))
-        .start_with(Counters::default)
-        .await
-        .unwrap();
-    let served = Served::serve(nodes, 1, api, |config| config).await;
+    let nodes = Cluster::in_folders(1)
+        .configure(change)
+        .run_with(Counters::default)
+        .await;
+    let served = nodes.serve(api).await;
     let http = served.http(1);
     add(&http, "a").await;
     (served, http, probe)
@@ -185,12 +181,12 @@ async fn few_answers_of_concurrent_queries_exist_at_a_time() {
             to.serialize_u64(Arc::strong_count(&self.0) as u64 - 1)
         }
     }
-    let nodes = patient_cluster(1).start_with(Counters::default);
+    let nodes = Cluster::in_folders(1).run_with(Counters::default);
     let api = || {
         let answers = Arc::new(());
         Api::new().queries(move |_: &Counters, _: String| Large(Arc::clone(&answers)))
     };
-    let served = Served::serve(nodes.await.unwrap(), 1, api, |config| config).await;
+    let served = nodes.await.serve(api).await;
     let http = served.http(1);
     let answers = futures_util::future::join_all((0..200).map(|_| query(&http, "a"))).await;
     let most = answers

@@ -6,13 +6,13 @@ use std::net::TcpStream;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 
-use raft_actor::testing::TestCluster;
-use raft_actor::{EntryContext, NodeId, Raft, SimpleStateMachine};
+use raft_actor::{EntryContext, Raft, SimpleStateMachine};
 use raft_http::{Api, Service};
 use serde::{Deserialize, Serialize};
+use test_cluster::Cluster;
 use test_support::http::{exchange, port_in, send};
 
-use crate::support::{eventually, patient};
+use crate::support::eventually;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Seat {
@@ -29,11 +29,8 @@ impl SimpleStateMachine for Seat {
 }
 
 fn run(extend: impl FnOnce(Service) -> Service) -> ExitCode {
-    let cluster = TestCluster::new(1).unwrap();
-    let service = extend(Service::new(
-        patient(cluster.config(NodeId(1))),
-        "127.0.0.1:0",
-    ));
+    let cluster = Cluster::in_folders(1);
+    let service = extend(Service::new(cluster.config(1), "127.0.0.1:0"));
     service.run(Seat::default(), |_| {
         Api::of::<Seat>().queries(|own: &Seat, asked: Seat| own.number == asked.number)
     })
@@ -92,8 +89,8 @@ impl SimpleStateMachine for NewerSeat {
 
 #[test]
 fn a_program_that_is_too_old_to_run_its_startup_code_says_so() {
-    let cluster = TestCluster::new(1).unwrap();
-    let config = patient(cluster.config(NodeId(1)));
+    let cluster = Cluster::in_folders(1);
+    let config = cluster.config(1);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let newer = Raft::start_with(config.clone(), NewerSeat).await.unwrap();
@@ -145,16 +142,16 @@ fn the_exit_code_says_whether_a_restart_can_help() {
 
 #[test]
 fn a_panic_in_the_api_closure_shuts_the_node_down() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let mut node = None;
-    let service = Service::new(cluster.config(NodeId(1)), "127.0.0.1:0");
+    let service = Service::new(cluster.config(1), "127.0.0.1:0");
     let api = |raft: &Raft| {
         node = Some(raft.clone());
         panic!("as the test wants it")
     };
     catch_unwind(AssertUnwindSafe(|| service.run(Seat::default(), api))).unwrap_err();
     // The folder and the address are free, although a handle still exists.
-    let service = Service::new(cluster.config(NodeId(1)), "127.0.0.1:0")
+    let service = Service::new(cluster.config(1), "127.0.0.1:0")
         .task(async |raft| Ok(raft.shutdown().await?));
     assert_eq!(
         service.run(Seat::default(), |_| Api::new()),
@@ -199,19 +196,17 @@ fn a_request_with_two_writes_finishes_after_sigterm() {
         return;
     }
 
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let (sender, responses) = std::sync::mpsc::channel();
     let address = std::sync::Arc::new(std::sync::OnceLock::new());
     let announced = std::sync::Arc::clone(&address);
-    let service = Service::new(patient(cluster.config(NodeId(1))), "127.0.0.1:0").on_serving(
-        move |_, server| {
-            let address = *announced.get_or_init(|| server.addresses()[0]);
-            std::thread::spawn(move || {
-                let (_, response) = exchange(address.port(), "POST /move", &[], "").unwrap();
-                sender.send(response).unwrap();
-            });
-        },
-    );
+    let service = Service::new(cluster.config(1), "127.0.0.1:0").on_serving(move |_, server| {
+        let address = *announced.get_or_init(|| server.addresses()[0]);
+        std::thread::spawn(move || {
+            let (_, response) = exchange(address.port(), "POST /move", &[], "").unwrap();
+            sender.send(response).unwrap();
+        });
+    });
     let code = service.run(Seat::default(), |raft| {
         let raft = raft.clone();
         let write_twice = async move || {
@@ -259,7 +254,7 @@ fn sigterm_ends_a_start_whose_state_machine_blocks() {
         return;
     }
 
-    let cluster = TestCluster::new(1).unwrap();
-    let service = Service::new(cluster.config(NodeId(1)), "127.0.0.1:0");
+    let cluster = Cluster::in_folders(1);
+    let service = Service::new(cluster.config(1), "127.0.0.1:0");
     assert_eq!(service.run(SlowStart, |_| Api::new()), ExitCode::SUCCESS);
 }

@@ -2,14 +2,15 @@
 
 use raft_actor::errors::ShortenLogError;
 use raft_actor::messages::ShortenLog;
-use raft_actor::{LogIndex, NodeId, OpenSession, Position, Propose, Raft, Update};
+use raft_actor::{LogIndex, OpenSession, Position, Propose, Raft, Update};
 use serde_json::json;
+use test_cluster::Cluster;
 
-use crate::support::{Add, Counters, Served, counters_api, eventually, in_time, single_node};
+use crate::support::{Add, Connect as _, Counters, counters_api, eventually, in_time};
 
-async fn start_node() -> Served {
-    let nodes = single_node().start_with(Counters::default).await.unwrap();
-    Served::serve(nodes, 1, counters_api, |config| config).await
+async fn start_node() -> Cluster {
+    let nodes = Cluster::in_folders(1).run_with(Counters::default).await;
+    nodes.serve(counters_api).await
 }
 
 /// Proposes a command, which is refused if `by` is 0.
@@ -59,20 +60,20 @@ async fn a_client_with_every_command_continues_and_any_other_client_gets_410() {
 
 #[tokio::test]
 async fn a_subscriber_with_every_command_continues_across_restarts() {
-    let mut nodes = single_node().start_with(Counters::default).await.unwrap();
-    let id = NodeId(1);
-    let last_command = add(&nodes.node(id), 1).await.unwrap();
-    let through = add_other_entries(&nodes.node(id)).await;
+    let mut nodes = Cluster::in_folders(1).run_with(Counters::default).await;
+    let id = 1;
+    let last_command = add(&nodes.raft(id), 1).await.unwrap();
+    let through = add_other_entries(&nodes.raft(id)).await;
 
     // After this restart, the node applies none of these entries again.
-    nodes.node(id).take_snapshot().await.unwrap();
-    nodes.restart(id).await.unwrap();
-    nodes.leader().await.unwrap();
+    nodes.raft(id).take_snapshot().await.unwrap();
+    nodes.restart(id).await;
+    nodes.leader().await;
     let request = ShortenLog::through(through);
-    nodes.node(id).shorten_log(request).await.unwrap();
+    nodes.raft(id).shorten_log(request).await.unwrap();
 
-    nodes.restart(id).await.unwrap();
-    let raft = nodes.node(id);
+    nodes.restart(id).await;
+    let raft = nodes.raft(id);
     assert_eq!(log_start(&raft).await, last_command);
     let from = Position::Index(last_command.next());
     let mut updates = raft.updates(from).await.unwrap();

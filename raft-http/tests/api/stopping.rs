@@ -8,10 +8,11 @@ use raft_http::axum::Router;
 use raft_http::axum::routing::any;
 use raft_http::{Access, Api, Right};
 use serde_json::json;
+use test_cluster::Cluster;
 use test_support::asynchronous::wait_until;
 
 use crate::proxies::add;
-use crate::support::{Counters, Served, in_time, single_node};
+use crate::support::{Connect as _, Counters, in_time};
 
 const ORIGIN: &str = "https://app.example";
 
@@ -26,9 +27,11 @@ async fn waiting_requests_to_own_routes_are_answered() {
         };
         Api::new().routes(Right::Write, Router::new().route("/wait", any(wait)))
     };
-    let nodes = single_node().start().await.unwrap();
+    let nodes = Cluster::in_folders(1).run().await;
     let access = Access::new().allow_origin(ORIGIN);
-    let mut cluster = Served::serve(nodes, 1, api, |config| config.access(access.clone())).await;
+    let mut cluster = nodes
+        .serve_with(api, |config| config.access(access.clone()))
+        .await;
 
     let page = cluster.http(1).with("origin", ORIGIN);
     let event_source = page.with("accept", "text/event-stream");
@@ -62,8 +65,8 @@ async fn waiting_queries_commands_and_batches_are_answered() {
         Api::of::<Counters>()
             .queries(move |_: &Counters, (): ()| released.lock().unwrap().recv().is_ok())
     };
-    let nodes = single_node().start_with(Counters::default).await.unwrap();
-    let mut cluster = Served::serve(nodes, 1, api, |config| config).await;
+    let nodes = Cluster::in_folders(1).run_with(Counters::default).await;
+    let mut cluster = nodes.serve(api).await;
     let _release = release;
 
     let http = cluster.http(1);

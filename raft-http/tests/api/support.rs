@@ -7,11 +7,12 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use raft_actor::testing::TestCluster;
-use raft_actor::{ApplyError, Config, EntryContext, NodeId, Raft, SimpleStateMachine};
-use raft_http::{Api, HttpConfig, Server};
+use raft_actor::{ApplyError, Config, EntryContext, Raft, SimpleStateMachine};
+use raft_http::{Api, HttpConfig};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use test_cluster::Cluster;
+pub(crate) use test_cluster::patient;
 pub(crate) use test_support::asynchronous::in_time;
 use test_support::asynchronous::wait_for;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -55,87 +56,38 @@ pub(crate) fn counters_api() -> Api {
     Api::of::<Counters>().queries(|counters: &Counters, key: String| counters.0.get(&key).copied())
 }
 
-/// Keeps a busy machine from failing a call, and from changing the leader or the health of a member.
-pub(crate) fn patient(config: Config) -> Config {
-    config
-        .election_timeout(Duration::from_secs(3), Duration::from_secs(4))
-        .propose_timeout(PATIENCE)
+/// Starts nodes with [`Counters`], and their servers.
+pub(crate) async fn serve_counters(size: u64) -> Cluster {
+    serve_counters_with(size, |config| config).await
 }
 
-/// Prepares a cluster of [`patient`] nodes.
-pub(crate) fn patient_cluster(size: u64) -> TestCluster {
-    TestCluster::new(size).unwrap().configure(patient)
+pub(crate) async fn serve_counters_with(size: u64, change: impl Fn(Config) -> Config) -> Cluster {
+    let cluster = Cluster::in_folders(size).configure(change);
+    let cluster = cluster.run_with(Counters::default).await;
+    cluster.serve(counters_api).await
 }
 
-/// Prepares a cluster of one node, which cannot lose its leadership. It keeps the default election timeout, because a
-/// long timeout delays the first election too much on a machine that stalls.
-pub(crate) fn single_node() -> TestCluster {
-    TestCluster::new(1)
-        .unwrap()
-        .configure(|config| config.propose_timeout(PATIENCE))
+/// Starts nodes without a state machine, and their servers.
+pub(crate) async fn serve_plain(size: u64) -> Cluster {
+    serve_plain_with(size, |config| config).await
 }
 
-/// A cluster whose nodes each have a server.
-pub(crate) struct Served {
-    pub(crate) nodes: TestCluster,
-    pub(crate) servers: BTreeMap<u64, Server>,
+pub(crate) async fn serve_plain_with(
+    size: u64,
+    change: impl Fn(HttpConfig) -> HttpConfig,
+) -> Cluster {
+    let cluster = Cluster::in_folders(size).run().await;
+    cluster.serve_with(Api::new, change).await
 }
 
-impl Served {
-    /// Starts nodes with [`Counters`].
-    pub(crate) async fn counters(size: u64) -> Self {
-        Self::counters_with(size, |config| config).await
-    }
+pub(crate) trait Connect {
+    /// Returns a client for the server of node `id`.
+    fn http(&self, id: u64) -> Http;
+}
 
-    pub(crate) async fn counters_with(
-        size: u64,
-        change: impl Fn(Config) -> Config + Send + Sync + 'static,
-    ) -> Self {
-        let nodes = TestCluster::new(size)
-            .unwrap()
-            .configure(move |config| change(patient(config)))
-            .start_with(Counters::default)
-            .await
-            .unwrap();
-        Self::serve(nodes, size, counters_api, |config| config).await
-    }
-
-    /// Starts nodes without a state machine.
-    pub(crate) async fn plain(size: u64) -> Self {
-        Self::plain_with(size, |config| config).await
-    }
-
-    pub(crate) async fn plain_with(size: u64, change: impl Fn(HttpConfig) -> HttpConfig) -> Self {
-        let nodes = patient_cluster(size).start().await.unwrap();
-        Self::serve(nodes, size, Api::new, change).await
-    }
-
-    pub(crate) async fn serve(
-        nodes: TestCluster,
-        size: u64,
-        api: impl Fn() -> Api,
-        change: impl Fn(HttpConfig) -> HttpConfig,
-    ) -> Self {
-        nodes.leader().await.unwrap();
-        let mut servers = BTreeMap::new();
-        for id in 1..=size {
-            let config = change(HttpConfig::new("127.0.0.1:0").idle_timeout(2 * PATIENCE));
-            servers.insert(
-                id,
-                raft_http::serve(config, nodes.node(NodeId(id)), api())
-                    .await
-                    .unwrap(),
-            );
-        }
-        Self { nodes, servers }
-    }
-
-    pub(crate) fn raft(&self, id: u64) -> Raft {
-        self.nodes.node(NodeId(id))
-    }
-
-    pub(crate) fn http(&self, id: u64) -> Http {
-        Http::new(self.servers[&id].addresses()[0])
+impl Connect for Cluster {
+    fn http(&self, id: u64) -> Http {
+        Http::new(self.server(id).addresses()[0])
     }
 }
 

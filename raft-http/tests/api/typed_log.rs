@@ -6,8 +6,9 @@ use raft_actor::{Position, Propose};
 use raft_http::Api;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use test_cluster::Cluster;
 
-use crate::support::{Served, in_time, single_node};
+use crate::support::{Connect as _, in_time};
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind")]
@@ -23,9 +24,9 @@ enum Command {
 
 #[tokio::test]
 async fn only_commands_that_a_subscriber_can_decode_reach_the_log() {
-    let nodes = single_node().start().await.unwrap();
+    let nodes = Cluster::in_folders(1).run().await;
     let api = || Api::of_commands::<Command>();
-    let served = Served::serve(nodes, 1, api, |config| config).await;
+    let served = nodes.serve(api).await;
     let http = served.http(1);
     let raw = http.with("content-type", "application/octet-stream");
 

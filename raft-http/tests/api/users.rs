@@ -8,11 +8,12 @@ mod needs_setuid {
     use raft_http::{Access, Api, HttpConfig, Right};
     use serde_json::json;
     use socket2::{Domain, Socket, Type};
+    use test_cluster::Cluster;
     use tokio::net::TcpStream;
 
     use crate::access::OPEN_PATHS;
     use crate::operation::log;
-    use crate::support::{Answer, Http, Served, eventually, patient_cluster};
+    use crate::support::{Answer, Connect as _, Http, eventually, serve_plain_with};
 
     fn connect_as_another_user(http: &Http) -> std::net::TcpStream {
         let address: std::net::SocketAddr = http.address.parse().unwrap();
@@ -39,14 +40,14 @@ mod needs_setuid {
     #[ignore = "needs root, to give a socket to another user"]
     async fn another_user_gets_only_the_health_checks_and_the_metrics() {
         for address in addresses() {
-            let nodes = patient_cluster(1).start().await.unwrap();
+            let nodes = Cluster::in_folders(1).run().await;
             let api = || {
                 Api::new().routes(
                     Right::Read,
                     Router::new().route("/own", get(async || "own")),
                 )
             };
-            let cluster = Served::serve(nodes, 1, api, |_| HttpConfig::new(address)).await;
+            let cluster = nodes.serve_with(api, |_| HttpConfig::new(address)).await;
             let http = cluster.http(1);
             eventually(async || (http.get("/readyz").await.status == 200).then_some(())).await;
 
@@ -87,7 +88,7 @@ mod needs_setuid {
 
         log();
         for address in addresses() {
-            let cluster = Served::plain_with(1, |_| HttpConfig::new(address)).await;
+            let cluster = serve_plain_with(1, |_| HttpConfig::new(address)).await;
             for _ in 0..REQUESTS {
                 let mut stream = connect_as_another_user(&cluster.http(1));
                 stream.write_all(REQUEST.as_bytes()).unwrap();
@@ -112,7 +113,7 @@ mod needs_setuid {
             Access::new().token(TOKEN, [Right::Read]),
             Access::new().insecure(true),
         ] {
-            let cluster = Served::plain_with(1, |config| config.access(access.clone())).await;
+            let cluster = serve_plain_with(1, |config| config.access(access.clone())).await;
             let http = cluster
                 .http(1)
                 .with("authorization", &format!("Bearer {TOKEN}"));

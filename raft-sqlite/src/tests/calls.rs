@@ -1,10 +1,8 @@
 //! Single rows, named parameters, returned rows, conflicts and math functions.
 
-use raft_actor::NodeId;
-use raft_actor::testing::TestCluster;
 use rusqlite::Row;
 use rusqlite::functions::FunctionFlags;
-use test_support::TIMEOUT;
+use test_cluster::Cluster;
 use test_support::asynchronous::wait_until;
 
 use super::cluster::{select, start_with_users};
@@ -189,13 +187,8 @@ impl Application for Rounding {
 
 #[tokio::test]
 async fn commands_have_the_exact_math_functions_from_the_switch_on() {
-    let cluster = TestCluster::new(1).unwrap();
-    let config = || {
-        cluster
-            .config(NodeId(1))
-            .at_library_version(2)
-            .propose_timeout(TIMEOUT)
-    };
+    let cluster = Cluster::in_folders(1);
+    let config = || cluster.config(1).at_library_version(2);
     let start = || {
         Db::<Rounding>::start_with(
             config(),
@@ -262,7 +255,7 @@ async fn commands_have_the_exact_math_functions_from_the_switch_on() {
 
     // A replay of the whole log refuses the first command again.
     db.raft().shutdown().await.unwrap();
-    std::fs::remove_dir_all(cluster.data_dir(NodeId(1)).join("state")).unwrap();
+    std::fs::remove_dir_all(cluster.data_dir(1).join("state")).unwrap();
     let db = start().await.unwrap();
     assert_eq!(
         select(&db, "SELECT x FROM n WHERE floor(x) > 0").await,

@@ -3,12 +3,13 @@
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
-use raft_actor::testing::{Rng, TestCluster, check};
-use raft_actor::{Config, NodeId, OnDisk, Position, ProposeError, SnapshotPolicy};
+use raft_actor::testing::{Rng, check};
+use raft_actor::{Config, OnDisk, Position, ProposeError, SnapshotPolicy};
 use rusqlite::{ffi, functions::FunctionFlags};
+use test_cluster::Cluster;
 use test_support::asynchronous::{in_time, wait_until};
 
-use super::{patient, rows};
+use super::rows;
 use crate::{
     Application, Connection, Context, Db, Error, Migration, Options, SqlOnly, Sqlite, Statement,
 };
@@ -16,27 +17,22 @@ use crate::{
 const USERS: &str = "CREATE TABLE users (
     id INTEGER PRIMARY KEY, name TEXT UNIQUE, token DEFAULT (hex(randomblob(8))), since DEFAULT (unixepoch()))";
 
-pub(super) async fn start<A: Application>(size: u64) -> (TestCluster, Vec<Db<A>>) {
+pub(super) async fn start<A: Application>(size: u64) -> (Cluster, Vec<Db<A>>) {
     let policy = SnapshotPolicy {
         every_entries: 20,
         every_bytes: 0,
         margin_entries: 0,
     };
-    let configure =
-        move |config: Config| patient(config).snapshots(policy).keep_log(Duration::ZERO);
-    let cluster = TestCluster::new(size)
-        .unwrap()
+    let configure = move |config: Config| config.snapshots(policy).keep_log(Duration::ZERO);
+    let cluster = Cluster::in_folders(size)
         .configure(configure)
-        .start_with(|| Db::<A>::with(Options::new()))
-        .await
-        .unwrap();
-    let nodes = (1..=size)
-        .map(|id| Db::new(cluster.node(NodeId(id))))
-        .collect();
+        .run_with(|| Db::<A>::with(Options::new()))
+        .await;
+    let nodes = (1..=size).map(|id| Db::new(cluster.raft(id))).collect();
     (cluster, nodes)
 }
 
-pub(super) async fn start_with_users(size: u64) -> (TestCluster, Vec<Db>) {
+pub(super) async fn start_with_users(size: u64) -> (Cluster, Vec<Db>) {
     let (cluster, nodes) = start::<SqlOnly>(size).await;
     let migrations = [Migration::new("users", USERS)];
     let counts = join_all(nodes.iter().map(|db| db.migrate(&migrations))).await;
@@ -123,15 +119,14 @@ async fn every_node_writes_reads_and_explains_refusals() {
 #[tokio::test]
 async fn writes_take_effect_once_across_a_failover_and_reach_the_old_leader() {
     let (mut cluster, nodes) = start_with_users(3).await;
-    let leader = cluster.leader().await.unwrap();
-    let db = nodes[leader.0 as usize % 3].clone();
+    let leader = cluster.leader().await;
+    let db = nodes[leader as usize % 3].clone();
     let insert = || join_all((0..100).map(|_| db.execute("INSERT INTO users DEFAULT VALUES", [])));
-    let (first, killed) = tokio::join!(insert(), cluster.kill(leader));
-    killed.unwrap();
+    let (first, ()) = tokio::join!(insert(), cluster.kill(leader));
     let results: Vec<_> = first.into_iter().chain(insert().await).collect();
     assert!(results.iter().all(Result::is_ok), "{results:?}");
-    cluster.restart(leader).await.unwrap();
-    let returned = Db::<SqlOnly>::new(cluster.node(leader));
+    cluster.restart(leader).await;
+    let returned = Db::<SqlOnly>::new(cluster.raft(leader));
     assert_eq!(select(&returned, "SELECT count(*) FROM users").await, "200");
     assert_eq!(
         select(&returned, "SELECT * FROM users").await,
@@ -171,7 +166,7 @@ async fn reads_do_not_delay_writes_and_a_dropped_read_frees_its_place() {
 async fn the_writer_waits_for_an_outside_lock() {
     const INSERT: &str = "INSERT INTO users DEFAULT VALUES";
     let (cluster, nodes) = start_with_users(3).await;
-    let leader = cluster.leader().await.unwrap().0 as usize;
+    let leader = cluster.leader().await as usize;
     let locked = &nodes[leader - 1];
     let other = &nodes[leader % 3];
     let outside = Connection::open(locked.file().await.unwrap()).unwrap();
@@ -242,11 +237,9 @@ async fn a_backup_is_an_ordinary_file_and_starts_a_new_cluster() {
         "ann|delete"
     );
 
-    let cluster = TestCluster::new(1).unwrap();
-    let config = Config::at(cluster.address(NodeId(1))).data_dir(cluster.data_dir(NodeId(1)));
-    let db = Db::start(patient(config).lead().first_state(&file))
-        .await
-        .unwrap();
+    let cluster = Cluster::in_folders(1);
+    let config = cluster.config_without_id(1);
+    let db = Db::start(config.lead().first_state(&file)).await.unwrap();
     assert_eq!(
         db.migrate(&[Migration::new("users", USERS)]).await.unwrap(),
         0
@@ -368,9 +361,9 @@ async fn typed_commands_have_timers_versions_functions_and_updates() {
     })
     .await;
 
-    cluster.kill(NodeId(1)).await.unwrap();
-    cluster.restart(NodeId(1)).await.unwrap();
-    let db = Db::<App>::new(cluster.node(NodeId(1)));
+    cluster.kill(1).await;
+    cluster.restart(1).await;
+    let db = Db::<App>::new(cluster.raft(1));
     // Without a stamp, as over HTTP.
     db.raft()
         .apply::<OnDisk<Sqlite<App>>>(&(5, u32::MAX))
@@ -382,8 +375,8 @@ async fn typed_commands_have_timers_versions_functions_and_updates() {
 
 #[tokio::test]
 async fn plain_sql_waits_for_the_first_version_of_the_crate() {
-    let cluster = TestCluster::new(1).unwrap();
-    let config = patient(cluster.config(NodeId(1))).automatic_upgrade(false);
+    let cluster = Cluster::in_folders(1);
+    let config = cluster.config(1).automatic_upgrade(false);
     let db = Db::<Holds<1, 1>>::start_with(config, Options::new().initial_schema(HOLDS))
         .await
         .unwrap();

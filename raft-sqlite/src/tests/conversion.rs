@@ -10,9 +10,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use raft_actor::comparison::Verdict;
 use raft_actor::monitoring::NotReady;
-use raft_actor::testing::TestCluster;
 use raft_actor::{Config, NodeId};
 use rusqlite::functions::FunctionFlags;
+use test_cluster::Cluster;
 use test_support::asynchronous::wait_until;
 
 use super::cluster::{select, start_with_users};
@@ -55,7 +55,7 @@ async fn warning(db: &Db) -> Option<String> {
     Some(warning.to_string())
 }
 
-async fn start_large(cluster: &TestCluster) -> Vec<Db> {
+async fn start_large(cluster: &Cluster) -> Vec<Db> {
     let starts = cluster
         .configs()
         .into_iter()
@@ -89,7 +89,7 @@ async fn a_new_cluster_has_checksums_from_its_first_write_on() {
 
 #[tokio::test]
 async fn large_databases_are_converted_one_at_a_time_and_never_by_the_leader() {
-    let cluster = TestCluster::new(3).unwrap();
+    let cluster = Cluster::in_folders(3);
     let nodes = start_large(&cluster).await;
     // The leader does not keep its priority while it converts.
     nodes[0].raft().set_priority(NodeId(2), 9).await.unwrap();
@@ -97,7 +97,7 @@ async fn large_databases_are_converted_one_at_a_time_and_never_by_the_leader() {
 
     let mut seen = BTreeSet::new();
     wait_until("the conversions", async || {
-        let is_copying = |id: &u64| cluster.data_dir(NodeId(*id)).join("state/trial").exists();
+        let is_copying = |id: &u64| cluster.data_dir(*id).join("state/trial").exists();
         let copying: Vec<_> = (1..=3).rev().filter(is_copying).collect();
         assert!(copying.len() <= 1, "{copying:?}");
 
@@ -112,7 +112,7 @@ async fn large_databases_are_converted_one_at_a_time_and_never_by_the_leader() {
                 seen.insert(id);
             }
         }
-        (1..=3).all(|id| cluster.data_dir(NodeId(id)).join("state/2").exists())
+        (1..=3).all(|id| cluster.data_dir(id).join("state/2").exists())
     })
     .await;
     assert!(!seen.is_empty());
@@ -135,7 +135,7 @@ async fn large_databases_are_converted_one_at_a_time_and_never_by_the_leader() {
 
 #[tokio::test]
 async fn the_only_voter_converts_a_large_database_at_its_next_start() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let nodes = start_large(&cluster).await;
     switch(&nodes).await;
     wait_until("the warning", async || {
@@ -148,11 +148,11 @@ async fn the_only_voter_converts_a_large_database_at_its_next_start() {
     shut_down(&nodes).await;
 
     // An earlier attempt was interrupted.
-    let state = cluster.data_dir(NodeId(1)).join("state");
+    let state = cluster.data_dir(1).join("state");
     fs::create_dir(state.join("trial")).unwrap();
     fs::write(state.join("trial/db"), "incomplete").unwrap();
 
-    let db = Db::start(patient(cluster.config(NodeId(1)))).await.unwrap();
+    let db = Db::start(cluster.config(1)).await.unwrap();
     assert_eq!(file_names(&state), ["2"]);
     assert_eq!(select(&db, "SELECT count(*) FROM large").await, "600");
     assert!(has_checksums(&db).await && warning(&db).await.is_none());
@@ -161,13 +161,9 @@ async fn the_only_voter_converts_a_large_database_at_its_next_start() {
 
 #[tokio::test]
 async fn a_node_whose_conversion_fails_serves_and_warns_and_the_others_take_their_turns() {
-    let cluster = TestCluster::new(3).unwrap();
+    let cluster = Cluster::in_folders(3);
     let nodes = start_large(&cluster).await;
-    fs::write(
-        cluster.data_dir(NodeId(1)).join("state/trial"),
-        "not a folder",
-    )
-    .unwrap();
+    fs::write(cluster.data_dir(1).join("state/trial"), "not a folder").unwrap();
     switch(&nodes).await;
 
     for db in &nodes[1..] {
@@ -212,7 +208,7 @@ async fn a_shutdown_cancels_a_conversion_and_the_next_start_repeats_it() {
     const ROWS: &str = "INSERT INTO large
         WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1000) SELECT i, zeroblob(6000) FROM n";
 
-    let cluster = TestCluster::new(2).unwrap();
+    let cluster = Cluster::in_folders(2);
     let configs = cluster.configs().into_iter().map(at_version_3);
     let nodes = join_all(configs.map(start_slow)).await;
     nodes[0].execute(ROWS, []).await.unwrap();
@@ -223,14 +219,14 @@ async fn a_shutdown_cancels_a_conversion_and_the_next_start_repeats_it() {
     for db in &nodes {
         db.raft().allow_upgrade().await.unwrap();
     }
-    let state = cluster.data_dir(NodeId(1)).join("state");
+    let state = cluster.data_dir(1).join("state");
     wait_until("the conversion", async || state.join("trial").exists()).await;
 
     nodes[0].raft().shutdown().await.unwrap();
     assert_eq!(file_names(&state), ["1"]);
 
     IS_SLOW.store(false, Ordering::SeqCst);
-    let db = start_slow(patient(cluster.config(NodeId(1)))).await;
+    let db = start_slow(cluster.config(1)).await;
     wait_until("the checksums", async || has_checksums(&db).await).await;
     let count = db.query_row("SELECT count(*) FROM large", [], |row| row.get::<_, u32>(0));
     assert_eq!(count.await.unwrap(), 1000);
@@ -252,11 +248,9 @@ async fn a_backup_can_be_edited_and_imported() {
         .unwrap();
     drop(tool);
 
-    let place = TestCluster::new(1).unwrap();
-    let config = Config::at(place.address(NodeId(1))).data_dir(place.data_dir(NodeId(1)));
-    let db = Db::start(patient(config).lead().first_state(file))
-        .await
-        .unwrap();
+    let place = Cluster::in_folders(1);
+    let config = place.config_without_id(1);
+    let db = Db::start(config.lead().first_state(file)).await.unwrap();
     db.execute("INSERT INTO users (name) VALUES ('bob')", [])
         .await
         .unwrap();

@@ -4,11 +4,10 @@ use std::fs::{self, File};
 use std::io::{Seek as _, SeekFrom, Write as _};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use raft_actor::testing::TestCluster;
-use raft_actor::{DiskStateMachine as _, NodeId};
+use raft_actor::DiskStateMachine as _;
 use rusqlite::functions::FunctionFlags;
+use test_cluster::Cluster;
 
-use super::patient;
 use super::replica::{Command, Replica};
 use crate::{Application, Connection, Context, Db, Error, Options};
 
@@ -89,8 +88,8 @@ impl Application for Counting {
 
 #[tokio::test]
 async fn library_version_3_still_scans_every_table_with_an_expression() {
-    let cluster = TestCluster::new(1).unwrap();
-    let config = patient(cluster.config(NodeId(1))).at_library_version(3);
+    let cluster = Cluster::in_folders(1);
+    let config = cluster.config(1).at_library_version(3);
     let schema = "CREATE TABLE small (a); CREATE TABLE large AS SELECT 1 AS x; CREATE INDEX i ON large (x) WHERE counted(x)";
     let options = Options::new().initial_schema(schema);
     let db = Db::<Counting>::start_with(config, options).await.unwrap();

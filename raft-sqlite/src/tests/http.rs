@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
-use raft_actor::testing::TestCluster;
 use raft_actor::{LogIndex, Update};
 use raft_http::{Api, Server};
 use serde_json::{Value, json};
+use test_cluster::Cluster;
 use test_support::asynchronous::wait_until;
 use test_support::http::{connect, receive_head, write_request};
 use tokio::task::spawn_blocking;
 
 use super::cluster::select;
-use super::{patient, rows};
+use super::rows;
 use crate::{Application, Connection, Context, Db, Error, Options, Sqlite};
 
 const QUERY: &str = "POST /v1/queries";
@@ -36,8 +36,8 @@ impl Application for LastIndex {
 }
 
 /// Returns a node, its server, and the number of running queries. A query is SQL, which runs in two separate reads.
-async fn serve(cluster: &TestCluster) -> (Db<LastIndex>, Server, Arc<AtomicUsize>) {
-    let config = patient(cluster.config(raft_actor::NodeId(1)));
+async fn serve(cluster: &Cluster) -> (Db<LastIndex>, Server, Arc<AtomicUsize>) {
+    let config = cluster.config(1);
     let options = Options::new().initial_schema("CREATE TABLE last AS SELECT 0 AS entry");
     let db = Db::<LastIndex>::start_with(config, options).await.unwrap();
     db.apply(&()).await.unwrap();
@@ -96,7 +96,7 @@ impl Client {
 
 /// Each of ten clients sends `count` queries, while commands are applied.
 async fn check_positions(count: usize) {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let (db, server, _) = serve(&cluster).await;
 
     let is_done = AtomicBool::new(false);
@@ -151,7 +151,7 @@ async fn every_answer_matches_its_position_under_concurrent_writes() {
 
 #[tokio::test]
 async fn abandoned_queries_end_and_block_no_other_read() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let (db, server, running) = serve(&cluster).await;
     let mut clients: Vec<_> = (0..9).map(|_| Client::new(&server)).collect();
     clients.iter_mut().for_each(|client| client.send(ENDLESS));
@@ -172,7 +172,7 @@ async fn abandoned_queries_end_and_block_no_other_read() {
 
 #[tokio::test]
 async fn abandoned_merged_queries_end() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let (db, server, running) = serve(&cluster).await;
 
     let mut client = Client::new(&server);
@@ -191,7 +191,7 @@ async fn abandoned_merged_queries_end() {
 
 #[tokio::test]
 async fn a_query_waits_for_the_wal_while_commands_continue() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let (db, server, _) = serve(&cluster).await;
     let pool = db
         .raft()

@@ -1,9 +1,8 @@
 //! Migrations as other tools write and record them.
 
 use raft_actor::messages::ShortenLog;
-use raft_actor::testing::TestCluster;
-use raft_actor::{Config, NodeId, Position, Update};
-use test_support::TIMEOUT;
+use raft_actor::{Position, Update};
+use test_cluster::Cluster;
 use test_support::asynchronous::in_time;
 
 use super::cluster::{select, start};
@@ -28,22 +27,18 @@ fn names(paths: &[&str]) -> Result<Vec<String>, Error> {
     Ok(migrations.into_iter().map(|it| it.name).collect())
 }
 
-async fn single() -> (TestCluster, Db) {
+async fn single() -> (Cluster, Db) {
     let (cluster, mut nodes) = start::<SqlOnly>(1).await;
     (cluster, nodes.remove(0))
 }
 
 /// The caller must shut the node down, because RocksDB can abort a process that exits while a database is open.
-async fn adopt(sql: &str) -> (TestCluster, Db) {
+async fn adopt(sql: &str) -> (Cluster, Db) {
     let folder = tempfile::tempdir().unwrap();
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let file = folder.path().join("app.db");
     Connection::open(&file).unwrap().execute_batch(sql).unwrap();
-    let config = Config::at(cluster.address(NodeId(1)))
-        .data_dir(cluster.data_dir(NodeId(1)))
-        .lead()
-        .first_state(&file)
-        .propose_timeout(TIMEOUT);
+    let config = cluster.config_without_id(1).lead().first_state(&file);
     let db = Db::start(config).await.unwrap();
     (cluster, db)
 }

@@ -22,21 +22,13 @@ mod scenarios;
 mod time;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
-use raft_actor::Config;
-use test_support::{TIMEOUT, wait_until};
+use test_cluster::patient;
+use test_support::wait_until;
 
 use crate::{Application, Connection, Context, Error};
 
-/// Keeps a busy machine from failing a call, and from changing the leader or the health of a member.
-fn patient(config: Config) -> Config {
-    config
-        .election_timeout(Duration::from_secs(3), Duration::from_secs(4))
-        .propose_timeout(TIMEOUT)
-}
-
-/// Like [`std::sync::Barrier`], but a wait panics after [`TIMEOUT`].
+/// Like [`std::sync::Barrier`], but a wait panics after [`test_support::TIMEOUT`].
 struct Barrier {
     threads: usize,
     arrivals: AtomicUsize,

@@ -4,16 +4,15 @@ use std::marker::PhantomData;
 use std::path::Path;
 use std::time::Duration;
 
+use raft_actor::Config;
 use raft_actor::monitoring::HealthWarning;
-use raft_actor::testing::TestCluster;
-use raft_actor::{Config, NodeId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha384};
+use test_cluster::Cluster;
 use test_support::asynchronous::wait_until;
 
 use super::cluster::select;
-use super::patient;
 use crate::{Application, Connection, Context, Db, Error, Migration, Options, write_first_state};
 
 #[derive(Serialize, Deserialize)]
@@ -59,7 +58,7 @@ async fn start<N: Note>(config: Config) -> Result<Db<Notes<N>>, Error> {
 }
 
 /// Commits a note with the old release, and stops the last node.
-async fn write_note(cluster: &TestCluster) -> Vec<Db<Notes<Old>>> {
+async fn write_note(cluster: &Cluster) -> Vec<Db<Notes<Old>>> {
     let mut nodes = Vec::new();
     for config in cluster.configs() {
         nodes.push(start::<Old>(config).await.unwrap());
@@ -78,15 +77,15 @@ async fn write_note(cluster: &TestCluster) -> Vec<Db<Notes<Old>>> {
 
 #[tokio::test]
 async fn a_database_is_not_rebuilt_without_the_values_of_a_field() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     write_note(&cluster).await;
-    let config = || patient(cluster.config(NodeId(1)));
+    let config = || cluster.config(1);
 
     let db = start::<Renamed>(config()).await.unwrap();
     assert_eq!(select(&db, "SELECT * FROM notes").await, "kept");
     db.raft().shutdown().await.unwrap();
 
-    std::fs::remove_dir_all(cluster.data_dir(NodeId(1)).join("state")).unwrap();
+    std::fs::remove_dir_all(cluster.data_dir(1).join("state")).unwrap();
     let error = start::<Renamed>(config()).await.err().unwrap().to_string();
     assert!(error.contains("the field `note` in `Renamed`"), "{error}");
 
@@ -96,17 +95,15 @@ async fn a_database_is_not_rebuilt_without_the_values_of_a_field() {
 
 #[tokio::test]
 async fn a_node_without_a_past_does_not_serve_a_database_that_lacks_values() {
-    let cluster = TestCluster::new(3).unwrap();
+    let cluster = Cluster::in_folders(3);
     let _others = write_note(&cluster).await;
-    let folder = cluster.data_dir(NodeId(3));
+    let folder = cluster.data_dir(3);
     std::fs::remove_dir_all(folder.join("state")).unwrap();
     std::fs::remove_file(folder.join("outcomes")).unwrap();
 
     // The second start continues with the database, and applies nothing again.
     for _ in 0..2 {
-        let config = cluster
-            .config(NodeId(3))
-            .propose_timeout(Duration::from_secs(3));
+        let config = cluster.config(3).propose_timeout(Duration::from_secs(3));
         let db = start::<Renamed>(config).await.unwrap();
         let read = async || {
             db.query_row("SELECT * FROM notes", [], |row| {
@@ -134,12 +131,10 @@ fn migrations() -> [Migration; 1] {
     [Migration::new("1_cents", TO_CENTS)]
 }
 
-async fn import(file: &Path) -> (TestCluster, Db) {
-    let cluster = TestCluster::new(1).unwrap();
-    let config = Config::at(cluster.address(NodeId(1))).data_dir(cluster.data_dir(NodeId(1)));
-    let db = Db::start(patient(config).lead().first_state(file))
-        .await
-        .unwrap();
+async fn import(file: &Path) -> (Cluster, Db) {
+    let cluster = Cluster::in_folders(1);
+    let config = cluster.config_without_id(1);
+    let db = Db::start(config.lead().first_state(file)).await.unwrap();
     (cluster, db)
 }
 

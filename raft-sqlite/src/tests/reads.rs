@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_actor::members::Role;
-use raft_actor::testing::TestCluster;
 use raft_actor::{Consistency, NodeId};
+use test_cluster::Cluster;
 use test_support::TIMEOUT;
 use test_support::asynchronous::wait_until;
 
@@ -13,9 +13,9 @@ use super::{Barrier, patient};
 use crate::pool::{MAX_READS, Pool};
 use crate::{Application, Connection, Context, Db, Error, Options};
 
-async fn start<A: Application>(cluster: &TestCluster, id: u64) -> Db<A> {
+async fn start<A: Application>(cluster: &Cluster, id: u64) -> Db<A> {
     let options = Options::new().initial_schema("CREATE TABLE t (n); INSERT INTO t VALUES (0)");
-    let config = cluster.config(NodeId(id));
+    let config = cluster.config(id);
     // A read that waits in vain must outlast the test's own timeout.
     let config = patient(config).propose_timeout(2 * TIMEOUT);
     Db::start_with(config, options).await.unwrap()
@@ -40,7 +40,7 @@ async fn only_a_read_that_must_see_a_running_command_waits_for_it() {
             Ok(())
         }
     }
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let db = start::<Blocking>(&cluster, 1).await;
     let next_turn = || blocking::unblock(|| TURN.wait());
     let (applied, ()) = tokio::join!(db.apply(&()), async {
@@ -59,7 +59,7 @@ async fn only_a_read_that_must_see_a_running_command_waits_for_it() {
 
 #[tokio::test]
 async fn a_stale_read_sees_the_writes_of_its_own_node() {
-    let cluster = TestCluster::new(3).unwrap();
+    let cluster = Cluster::in_folders(3);
     let dbs: (Db, Db, Db) =
         tokio::join!(start(&cluster, 1), start(&cluster, 2), start(&cluster, 3));
     let dbs = [dbs.0, dbs.1, dbs.2];
@@ -74,7 +74,7 @@ async fn a_stale_read_sees_the_writes_of_its_own_node() {
 
 #[tokio::test]
 async fn stale_reads_stop_waiting_on_a_follower_that_is_behind_until_it_has_caught_up() {
-    let cluster = TestCluster::new(3).unwrap();
+    let cluster = Cluster::in_folders(3);
     let dbs: [Db; 3] =
         tokio::join!(start(&cluster, 1), start(&cluster, 2), start(&cluster, 3)).into();
     value(&dbs[0]).await.unwrap();
@@ -116,7 +116,7 @@ async fn stale_reads_stop_waiting_on_a_follower_that_is_behind_until_it_has_caug
 
 #[tokio::test]
 async fn long_and_panicking_reads_do_not_hold_up_others() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let db: Db = start(&cluster, 1).await;
 
     for _ in 0..2 * MAX_READS {
@@ -149,15 +149,13 @@ async fn long_and_panicking_reads_do_not_hold_up_others() {
 
 #[tokio::test]
 async fn without_a_majority_only_a_stale_read_succeeds() {
-    let cluster = TestCluster::new(2).unwrap();
+    let cluster = Cluster::in_folders(2);
     let dbs: [Db; 2] = tokio::join!(start(&cluster, 1), start(&cluster, 2)).into();
     value(&dbs[0]).await.unwrap();
     for db in dbs {
         db.raft().shutdown().await.unwrap();
     }
-    let config = cluster
-        .config(NodeId(1))
-        .propose_timeout(Duration::from_secs(5));
+    let config = cluster.config(1).propose_timeout(Duration::from_secs(5));
     let db: Db = Db::start(config).await.unwrap();
     assert_eq!(value(&db.stale()).await.unwrap(), 0);
     let error = value(&db).await.unwrap_err();
@@ -167,7 +165,7 @@ async fn without_a_majority_only_a_stale_read_succeeds() {
 
 #[tokio::test]
 async fn a_read_leaves_nothing_behind_for_the_next_one() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let db: Db = start(&cluster, 1).await;
     let hide_table = db.read(|db| Ok(db.execute_batch("CREATE TEMP TABLE t (n)")?));
     let error = hide_table.await.unwrap_err();

@@ -4,9 +4,9 @@ mod failed_switch;
 mod lifetime;
 
 use raft_actor::monitoring::HealthWarning;
-use raft_actor::testing::TestCluster;
 use raft_actor::{Config, NodeId, Propose, ProposeError};
 use serde::{Deserialize, Serialize};
+use test_cluster::Cluster;
 use test_support::TIMEOUT;
 use test_support::asynchronous::wait_until;
 
@@ -91,8 +91,8 @@ async fn wait_until_too_old<A: Application>(db: &Db<A>) {
 
 #[tokio::test]
 async fn a_new_variant_waits_for_all_members_and_stops_none() {
-    let cluster = TestCluster::new(3).unwrap();
-    let config = |id| patient(cluster.config(NodeId(id)));
+    let cluster = Cluster::in_folders(3);
+    let config = |id| cluster.config(id);
     let (one, two, three) = tokio::join!(
         start::<Old>(config(1)),
         start::<Old>(config(2)),
@@ -157,8 +157,8 @@ async fn a_new_variant_waits_for_all_members_and_stops_none() {
 
 #[tokio::test]
 async fn the_old_release_serves_again_after_a_failed_migration() {
-    let cluster = TestCluster::new(1).unwrap();
-    let config = || cluster.config(NodeId(1)).hold_upgrade();
+    let cluster = Cluster::in_folders(1);
+    let config = || cluster.config(1).hold_upgrade();
     let old = start::<Old>(config()).await;
     old.apply(&OldCommand::Add(1)).await.unwrap();
     let new: Db<New<1>> = replace(old, config()).await;
@@ -184,11 +184,11 @@ async fn the_old_release_serves_again_after_a_failed_migration() {
 
 #[tokio::test]
 async fn a_migration_that_needs_the_switch_gets_it() {
-    let cluster = TestCluster::new(1).unwrap();
-    let db = start::<Old>(cluster.config(NodeId(1)).at_library_version(2)).await;
+    let cluster = Cluster::in_folders(1);
+    let db = start::<Old>(cluster.config(1).at_library_version(2)).await;
     db.apply(&OldCommand::Add(1)).await.unwrap();
     assert_eq!(db.raft().versions().await.unwrap().library, 2);
-    let db: Db<Old> = replace(db, cluster.config(NodeId(1)).hold_upgrade()).await;
+    let db: Db<Old> = replace(db, cluster.config(1).hold_upgrade()).await;
     assert_eq!(
         db.migrate(&[Migration::new(
             "math",

@@ -1,6 +1,6 @@
 //! What could make a restarted node differ: cached statements, samples in the statistics, and `setup`.
 
-use raft_actor::{DiskStateMachine as _, NodeId, Position, Update, sql};
+use raft_actor::{DiskStateMachine as _, Position, Update, sql};
 use test_support::asynchronous::wait_until;
 
 use super::cluster::{select, start};
@@ -172,8 +172,8 @@ async fn a_node_warns_until_the_samples_are_deleted() {
         .unwrap();
     wait_until("the warning", async || names_the_delete(&nodes[0]).await).await;
 
-    cluster.restart(NodeId(1)).await.unwrap();
-    let db = Db::new(cluster.node(NodeId(1)));
+    cluster.restart(1).await;
+    let db = Db::new(cluster.raft(1));
     wait_until("the warning again", async || names_the_delete(&db).await).await;
 
     db.execute("DELETE FROM sqlite_stat4", []).await.unwrap();

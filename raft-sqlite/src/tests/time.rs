@@ -4,12 +4,12 @@ use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::future::join_all;
 use raft_actor::monitoring::HealthWarning;
-use raft_actor::testing::{Rule, TestCluster, check};
+use raft_actor::testing::{Rule, check};
 use raft_actor::{
-    Config, DiskStateMachine as _, EntryContext, LogIndex, NodeId, OnDisk, Position, Record, Term,
-    Update,
+    Config, DiskStateMachine as _, EntryContext, LogIndex, OnDisk, Position, Record, Term, Update,
 };
 use serde::{Deserialize, Serialize};
+use test_cluster::Cluster;
 use test_support::TIMEOUT;
 use test_support::asynchronous::wait_until;
 
@@ -23,12 +23,12 @@ const EVENTS: &str =
 
 #[tokio::test]
 async fn a_command_without_a_stamp_has_the_right_time_in_a_new_cluster_and_after_an_outage() {
-    let cluster = TestCluster::new(1).unwrap();
+    let cluster = Cluster::in_folders(1);
     let now = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
     for outage_ms in [0, 1500] {
         tokio::time::sleep(Duration::from_millis(outage_ms)).await;
         let options = Options::new().initial_schema(EVENTS);
-        let config = cluster.config(NodeId(1)).propose_timeout(TIMEOUT);
+        let config = cluster.config(1);
         let db = Db::<Script>::start_with(config, options).await.unwrap();
         let before = now();
         let insert = vec!["INSERT INTO events DEFAULT VALUES".to_owned()];
@@ -158,8 +158,8 @@ async fn a_version_switch_has_the_time_of_its_entry() {
         }
     }
 
-    let cluster = TestCluster::new(1).unwrap();
-    let config = cluster.config(NodeId(1)).propose_timeout(TIMEOUT);
+    let cluster = Cluster::in_folders(1);
+    let config = cluster.config(1);
     let machine = Db::<Migrating>::with(Options::new().initial_schema(EVENTS));
     let raft = raft_actor::Raft::start_with(config, machine).await.unwrap();
 
@@ -307,8 +307,8 @@ mod slow {
     #[tokio::test]
     #[ignore = "slow"]
     async fn a_timer_with_too_much_work_blocks_no_writes_is_reported_and_is_cured_by_an_index() {
-        let cluster = TestCluster::new(1).unwrap();
-        let config = cluster.config(NodeId(1)).propose_timeout(STEP_TIMEOUT);
+        let cluster = Cluster::in_folders(1);
+        let config = cluster.config(1).propose_timeout(STEP_TIMEOUT);
         let db = Db::<Sessions<CORRECT>>::start_with(config, Options::new())
             .await
             .unwrap();

@@ -1,19 +1,21 @@
-//! Runs raftctl as its users do, and configures the nodes that it talks to.
+//! Runs raftctl as its users do.
 
-use std::time::Duration;
+use std::sync::LazyLock;
 
-use processes::{ProcessOutput, command};
-use raft_actor::Config;
-use test_support::TIMEOUT;
+use processes::{ProcessOutput, command, run_raftctl};
+pub(crate) use test_cluster::patient;
+use tokio::runtime::Runtime;
+
+const RAFTCTL: &str = env!("CARGO_BIN_EXE_raftctl");
 
 /// Runs raftctl in a shell, after the shell command `line`, which may be empty.
 pub(crate) fn run(line: &str, args: &[&str]) -> ProcessOutput {
     let mut shell = command("sh");
     shell
         .args(["-c", &format!("{line}\nexec \"$0\" \"$@\"")])
-        .arg(env!("CARGO_BIN_EXE_raftctl"))
+        .arg(RAFTCTL)
         .args(args);
-    processes::run("raftctl", shell, TIMEOUT).unwrap()
+    run_raftctl(shell).unwrap()
 }
 
 /// Runs raftctl. Returns its exit code, standard output and standard error.
@@ -22,9 +24,8 @@ pub(crate) fn told(args: &[&str]) -> (i32, String, String) {
     (ended.status.code().unwrap(), ended.stdout, ended.stderr)
 }
 
-/// Keeps a busy machine from failing a call, and from changing the leader or the health of a member.
-pub(crate) fn patient(config: Config) -> Config {
-    config
-        .election_timeout(Duration::from_secs(3), Duration::from_secs(4))
-        .propose_timeout(TIMEOUT)
+/// Awaits a future in a test that blocks its thread while raftctl runs.
+pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
+    static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
+    RUNTIME.block_on(future)
 }

@@ -1,19 +1,19 @@
 //! Three nodes with HTTP servers, whose state machines a test can make misbehave.
 
-use std::collections::BTreeMap;
 use std::io;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::SeqCst};
 use std::thread;
 use std::time::Duration;
 
-use raft_actor::testing::TestCluster;
 use raft_actor::{
     ApplyError, BytesStateMachine, Config, EntryContext, Fatal, FingerprintWriter, LogIndex,
     NodeId, Raft, SnapshotWriter, StateMachine, fingerprint_of, read_snapshot, write_snapshot,
 };
-use raft_http::{Api, Server};
+use raft_http::Api;
 use serde::Serialize;
+use test_cluster::Cluster;
 use test_support::{TIMEOUT, wait_for, wait_until};
 use tokio::runtime::Runtime;
 
@@ -86,26 +86,21 @@ impl StateMachine for Machine {
     }
 }
 
-type Configure = Box<dyn Fn(Config, u64) -> Config>;
-
-/// The nodes 1, 2 and 3. Node 1 leads.
-pub(super) struct Cluster {
+/// The nodes 1, 2 and 3, and the faults of each. Node 1 leads.
+pub(super) struct Scenario {
     pub(super) runtime: Runtime,
-    nodes: BTreeMap<u64, (Raft, Server)>,
     faults: [Arc<Faults>; 3],
-    configure: Configure,
-    /// Secrets and certificates need real sockets.
-    peers: Vec<(NodeId, String)>,
-    pub(super) places: TestCluster,
+    /// It has real sockets, which secrets and certificates need.
+    pub(super) cluster: Cluster,
 }
 
-impl Cluster {
+impl Scenario {
     pub(super) fn start() -> Self {
         Self::start_with(|config, _| config)
     }
 
-    /// `configure` receives the id of each node that starts or restarts.
-    pub(super) fn start_with(configure: impl Fn(Config, u64) -> Config + 'static) -> Self {
+    /// `configure` receives the id of each node.
+    pub(super) fn start_with(configure: impl Fn(Config, u64) -> Config) -> Self {
         let cluster = Self::start_machines(configure, Machine::new);
         cluster.apply("first");
         for id in 1..=3 {
@@ -116,18 +111,21 @@ impl Cluster {
 
     /// Starts the nodes with another state machine than [`Machine`], and applies no command.
     pub(super) fn start_machines<M: BytesStateMachine>(
-        configure: impl Fn(Config, u64) -> Config + 'static,
+        configure: impl Fn(Config, u64) -> Config,
         new_machine: impl Fn(Arc<Faults>) -> M,
     ) -> Self {
-        let ports = test_support::free_ports(3).unwrap();
-        let addresses = ports.iter().map(|port| format!("127.0.0.1:{port}"));
+        // Most conditions take a multiple of the election timeout to appear.
+        let mut nodes = Cluster::new(3).with_folders().configure(|config| {
+            config.election_timeout(Duration::from_secs(1), Duration::from_secs(2))
+        });
+        for id in nodes.ids() {
+            nodes.reconfigure(id, |config| configure(config, id));
+        }
+
         let mut cluster = Self {
-            peers: (1..).map(NodeId).zip(addresses).collect(),
             runtime: Runtime::new().unwrap(),
-            nodes: BTreeMap::new(),
             faults: Default::default(),
-            configure: Box::new(configure),
-            places: TestCluster::new(3).unwrap(),
+            cluster: nodes,
         };
         for id in 1..=3 {
             cluster.faults(id).version.store(1, SeqCst);
@@ -135,11 +133,13 @@ impl Cluster {
         }
 
         eventually(|| {
-            let set = cluster.node(1).set_priority(NodeId(1), 9);
-            cluster.runtime.block_on(set).map_err(|it| it.to_string())
+            let set = cluster
+                .runtime
+                .block_on(cluster.raft(1).set_priority(NodeId(1), 9));
+            set.map_err(|it| it.to_string())
         });
         eventually(|| {
-            let status = cluster.runtime.block_on(cluster.node(3).status()).unwrap();
+            let status = cluster.runtime.block_on(cluster.raft(3).status()).unwrap();
             (status.leader == Some(NodeId(1)))
                 .then_some(())
                 .ok_or(format!("{status:?}"))
@@ -147,31 +147,13 @@ impl Cluster {
         cluster
     }
 
-    pub(super) fn node(&self, id: u64) -> &Raft {
-        &self.nodes[&id].0
-    }
-
-    /// Returns the address at which the other nodes connect to node `id`.
-    pub(super) fn address(&self, id: u64) -> String {
-        let (_, address) = &self.peers[id as usize - 1];
-        address.clone()
-    }
-
-    pub(super) fn url(&self, id: u64) -> &str {
-        self.nodes[&id].1.url()
-    }
-
-    pub(super) fn urls(&self) -> String {
-        [1, 2, 3].map(|id| self.url(id)).join(",")
-    }
-
     pub(super) fn faults(&self, id: u64) -> &Arc<Faults> {
         &self.faults[id as usize - 1]
     }
 
     pub(super) fn stop(&mut self, id: u64) {
-        if let Some((raft, _)) = self.nodes.remove(&id) {
-            let _ = self.runtime.block_on(raft.shutdown());
+        if self.cluster.servers.remove(&id).is_some() {
+            let _ = self.runtime.block_on(self.raft(id).shutdown());
         }
     }
 
@@ -187,31 +169,24 @@ impl Cluster {
     ) {
         self.stop(id);
 
-        let config = Config::new(NodeId(id))
-            .peers(self.peers.clone())
-            .data_dir(self.places.data_dir(NodeId(id)))
-            .election_timeout(Duration::from_secs(1), Duration::from_secs(2))
-            .propose_timeout(TIMEOUT);
-        let config = change((self.configure)(config, id));
+        let config = change(self.config(id));
         let machine = new_machine(Arc::clone(self.faults(id)));
-
         let raft = self.runtime.block_on(Raft::start_with(config, machine));
-        let raft = raft.unwrap();
-        let server = raft_http::serve("127.0.0.1:0", &raft, Api::new());
-        let server = self.runtime.block_on(server).unwrap();
-        self.nodes.insert(id, (raft, server));
+        self.cluster.adopt(id, raft.unwrap());
+        let served = self.cluster.serve_node(id, Api::new(), |http| http);
+        self.runtime.block_on(served);
     }
 
     /// Applies a command through node 1, and returns its index.
     pub(super) fn apply(&self, command: impl Serialize) -> LogIndex {
         let command = raft_actor::Propose::of(&command).unwrap();
-        let committed = self.runtime.block_on(self.node(1).propose(command));
+        let committed = self.runtime.block_on(self.raft(1).propose(command));
         committed.unwrap().index
     }
 
     /// Waits until node `id` has applied all committed commands.
     pub(super) fn wait_until_applied(&self, id: u64) {
-        let node = self.node(id);
+        let node = self.raft(id);
         let index = self.runtime.block_on(node.read_index()).unwrap();
         wait_until("the committed commands to be applied", || {
             self.runtime.block_on(node.status()).unwrap().applied >= index
@@ -225,12 +200,20 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Deref for Scenario {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        &self.cluster
+    }
+}
+
+/// A state machine that hangs or is slow would delay the shutdown.
+impl Drop for Scenario {
     fn drop(&mut self) {
         for id in 1..=3 {
             self.faults(id).hangs.store(false, SeqCst);
             self.faults(id).delay_ms.store(0, SeqCst);
-            self.stop(id);
         }
     }
 }

@@ -14,7 +14,7 @@ use raft_actor::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::cluster::{Cluster, Faults};
+use super::cluster::{Faults, Scenario};
 
 const RECORDS_FILE: &str = "records.json";
 
@@ -128,8 +128,8 @@ where
     }
 }
 
-fn start() -> Cluster {
-    let cluster = Cluster::start_machines(|config, _| config, Database::<Command>::machine);
+fn start() -> Scenario {
+    let cluster = Scenario::start_machines(|config, _| config, Database::<Command>::machine);
     cluster.apply(Command::Kept);
     for id in 1..=3 {
         cluster.wait_until_applied(id);
@@ -138,7 +138,7 @@ fn start() -> Cluster {
 }
 
 /// Returns a cluster in which node 3 is stopped, and has missed a command that the program of the others no longer has.
-fn start_with_removed_command() -> Cluster {
+fn start_with_removed_command() -> Scenario {
     let mut cluster = start();
     cluster.stop(3);
     cluster.apply(Command::Removed);

@@ -10,10 +10,10 @@ use std::fs;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use raft_actor::{MemoryDisk, NodeId, Position, SnapshotPolicy};
+use raft_actor::{MemoryDisk, Position, SnapshotPolicy};
 use test_support::write_private;
 
-use self::cluster::Cluster;
+use self::cluster::Scenario;
 use self::views::eventually;
 pub(crate) use self::views::expect_condition;
 use crate::common::told;
@@ -36,7 +36,7 @@ fn wait_for_status(urls: &str, text: &str) -> String {
 
 #[test]
 fn one_url_shows_the_warning_of_another_node_which_changes_the_exit_code_only_on_request() {
-    let cluster = Cluster::start();
+    let cluster = Scenario::start();
     let exit_code =
         |flags: &[&str]| told(&[&["--node", cluster.url(2), "status"], flags].concat()).0;
     let expect_code = |flags: &[&str], code| {
@@ -49,7 +49,7 @@ fn one_url_shows_the_warning_of_another_node_which_changes_the_exit_code_only_on
     cluster.expect("healthy", "healthy");
     expect_code(&["--fail-on=wait"], 0);
 
-    let saved = cluster.places.data_dir(NodeId(3)).join("set-aside/entry-1");
+    let saved = cluster.data_dir(3).join("set-aside/entry-1");
     fs::create_dir_all(saved).unwrap();
     let (_, status) = cluster.expect("healthy", "healthy, 1 warning");
     assert!(
@@ -64,8 +64,8 @@ fn one_url_shows_the_warning_of_another_node_which_changes_the_exit_code_only_on
 
 #[test]
 fn a_stopped_node_is_unreachable_and_its_last_warnings_are_dropped() {
-    let mut cluster = Cluster::start();
-    let saved = cluster.places.data_dir(NodeId(3)).join("set-aside/entry-1");
+    let mut cluster = Scenario::start();
+    let saved = cluster.data_dir(3).join("set-aside/entry-1");
     fs::create_dir_all(saved).unwrap();
     wait_for_status(cluster.url(2), "Warning from node 3");
 
@@ -77,7 +77,7 @@ fn a_stopped_node_is_unreachable_and_its_last_warnings_are_dropped() {
 
 #[test]
 fn another_secret_is_named_and_nothing_advises_a_recovery() {
-    let mut cluster = Cluster::start_with(|config, _| config.cluster_secret(SECRET));
+    let mut cluster = Scenario::start_with(|config, _| config.cluster_secret(SECRET));
     cluster.restart(3, |config| config.cluster_secret(OTHER_SECRET));
     let (code, _) = cluster.expect("other_secret", "another secret");
     assert!(code >= 3);
@@ -116,7 +116,7 @@ fn a_certificate_from_another_ca_is_named() {
         config.tls(format!("{ca}/ca.pem"), certificate, key)
     };
 
-    let mut cluster = Cluster::start_with(move |config, id| with_files(config, &ours, id));
+    let mut cluster = Scenario::start_with(move |config, id| with_files(config, &ours, id));
     cluster.restart(3, |config| with_files(config, &theirs, 3));
     let (_, status) = cluster.expect("certificate_refused", "certificate refused");
     let cause = "the certificate of node 3 was issued by a CA that is not trusted";
@@ -131,7 +131,7 @@ fn a_certificate_from_another_ca_is_named() {
 
 #[test]
 fn an_apply_that_hangs_is_named_with_its_entry() {
-    let cluster = Cluster::start();
+    let cluster = Scenario::start();
     cluster.faults(3).hangs.store(true, SeqCst);
     let index = cluster.apply("hangs");
     cluster.apply("waits");
@@ -152,9 +152,9 @@ fn an_apply_that_hangs_is_named_with_its_entry() {
 
 #[test]
 fn a_read_that_hangs_is_not_blamed_on_a_command() {
-    let cluster = Cluster::start();
+    let cluster = Scenario::start();
     let (_release, released) = std::sync::mpsc::channel::<()>();
-    let node = cluster.node(3).clone();
+    let node = cluster.raft(3).clone();
     let read = async move { node.read(move |_: &cluster::Machine| released.recv()).await };
     cluster.runtime.spawn(read);
 
@@ -163,12 +163,13 @@ fn a_read_that_hangs_is_not_blamed_on_a_command() {
 
 #[test]
 fn a_stuck_subscriber_is_named_with_its_cursor_and_a_slow_one_is_not() {
-    let cluster = Cluster::start();
+    let cluster = Scenario::start();
     for _ in 0..100 {
         cluster.apply("one batch");
     }
 
-    let subscribe = cluster.node(1).updates(Position::Cursor("slow".to_owned()));
+    let raft = cluster.raft(1);
+    let subscribe = raft.updates(Position::Cursor("slow".to_owned()));
     let mut updates = cluster.runtime.block_on(subscribe).unwrap();
     cluster.runtime.spawn(async move {
         while updates.recv().await.is_ok() {
@@ -176,9 +177,8 @@ fn a_stuck_subscriber_is_named_with_its_cursor_and_a_slow_one_is_not() {
         }
     });
 
-    let subscribe = cluster
-        .node(3)
-        .updates(Position::Cursor("mailer".to_owned()));
+    let raft = cluster.raft(3);
+    let subscribe = raft.updates(Position::Cursor("mailer".to_owned()));
     let _never_read = cluster.runtime.block_on(subscribe).unwrap();
 
     let (_, status) = cluster.expect("healthy", "healthy, 1 warning");
@@ -191,7 +191,7 @@ fn a_stuck_subscriber_is_named_with_its_cursor_and_a_slow_one_is_not() {
 
 #[test]
 fn a_slow_node_is_catching_up() {
-    let cluster = Cluster::start();
+    let cluster = Scenario::start();
     cluster.faults(3).delay_ms.store(1000, SeqCst);
     for _ in 0..100 {
         cluster.apply("slow");
@@ -204,7 +204,7 @@ fn a_disk_that_hangs_is_named() {
     let disks = [(); 3].map(|()| MemoryDisk::new());
     let disk = disks[2].clone();
     let cluster =
-        Cluster::start_with(move |config, id| config.memory(disks[id as usize - 1].clone()));
+        Scenario::start_with(move |config, id| config.memory(disks[id as usize - 1].clone()));
 
     disk.hold();
     cluster.apply("not synced");
@@ -215,7 +215,7 @@ fn a_disk_that_hangs_is_named() {
 #[test]
 fn a_snapshot_shows_its_progress_and_its_restore_causes_no_warning() {
     const RATE: u64 = 128 << 10;
-    let mut cluster = Cluster::start_with(|config, _| {
+    let mut cluster = Scenario::start_with(|config, _| {
         let policy = SnapshotPolicy {
             margin_entries: 0,
             ..SnapshotPolicy::default()
@@ -229,7 +229,7 @@ fn a_snapshot_shows_its_progress_and_its_restore_causes_no_warning() {
 
     // The leader keeps entries for a follower that has answered recently.
     eventually(|| {
-        let members = cluster.runtime.block_on(cluster.node(1).members());
+        let members = cluster.runtime.block_on(cluster.raft(1).members());
         let members = members.map_err(|it| it.to_string())?.members;
         let is_offline = members[2].progress.as_ref().is_some_and(|it| !it.active);
         is_offline.then_some(()).ok_or(format!("{members:?}"))
@@ -262,7 +262,7 @@ fn a_snapshot_shows_its_progress_and_its_restore_causes_no_warning() {
 
 #[test]
 fn a_node_with_other_responses_is_outvoted() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Scenario::start();
     cluster.faults(3).response.store(7, SeqCst);
     cluster.apply("differs");
     cluster.expect("unreachable", "stopped, outvoted");
@@ -273,7 +273,7 @@ fn a_node_with_other_responses_is_outvoted() {
 
 #[test]
 fn a_node_with_another_state_differs() {
-    let cluster = Cluster::start();
+    let cluster = Scenario::start();
     cluster.faults(3).hidden_state.store(7, SeqCst);
     told(&["--node", cluster.url(1), "compare"]);
     cluster.expect("in_minority", "differs");
@@ -281,7 +281,7 @@ fn a_node_with_another_state_differs() {
 
 #[test]
 fn a_program_that_is_too_old_is_named() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Scenario::start();
     wait_for_status(cluster.url(3), "Version in use: machine 1");
 
     cluster.stop(3);
@@ -300,7 +300,7 @@ fn waiting_for_a_secret_tells_each_step_of_a_replacement_from_the_one_before() {
     }
     let file_of_node = file.clone();
     let cluster =
-        Cluster::start_with(move |config, id| config.cluster_secret_file(file_of_node(id)));
+        Scenario::start_with(move |config, id| config.cluster_secret_file(file_of_node(id)));
     let wait = |timeout| {
         told(&[
             "--node",

@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use super::cluster::Cluster;
+use super::cluster::Scenario;
 
 /// Far more connections than two nodes open during a test.
 const MAX_CONNECTIONS: usize = 10_000;
@@ -18,7 +18,7 @@ const VERSION_REFUSAL: &str =
     "724146740003000000000000000000000000000d1267a4a69301a3776879c4059402030101";
 
 /// Listens at the address of node 3, and calls `serve` for each connection until the cluster is dropped.
-fn listen_as_node_3<F>(cluster: &Cluster, serve: impl Fn(TcpStream) -> F + Send + 'static)
+fn listen_as_node_3<F>(cluster: &Scenario, serve: impl Fn(TcpStream) -> F + Send + 'static)
 where
     F: Future<Output = io::Result<()>> + Send + 'static,
 {
@@ -46,7 +46,7 @@ async fn refuse_version(mut stream: TcpStream) -> io::Result<()> {
 
 #[test]
 fn an_incompatible_release_is_named_with_its_protocol_versions() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Scenario::start();
     cluster.stop(3);
     listen_as_node_3(&cluster, refuse_version);
 
@@ -80,7 +80,7 @@ mod needs_setuid {
     #[test]
     #[ignore = "needs root, to give a socket to another user"]
     fn another_user_is_named_with_its_id() {
-        let mut cluster = Cluster::start();
+        let mut cluster = Scenario::start();
         let hidden = test_support::free_address();
         cluster.restart(3, |config| config.listen(&hidden));
         listen_as_node_3(&cluster, move |stream| {

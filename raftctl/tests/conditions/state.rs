@@ -6,7 +6,7 @@ use raft_actor::{Config, EntryContext, NodeId, SimpleStateMachine};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::cluster::Cluster;
+use super::cluster::Scenario;
 use super::views::expect_condition;
 use crate::common::{patient, told};
 
@@ -65,7 +65,7 @@ where
 
 #[test]
 fn a_node_that_ignores_a_value_in_the_log_is_in_doubt() {
-    let mut cluster = Cluster::start_machines(|config, _| config, |_| Authors::<Note>::default());
+    let mut cluster = Scenario::start_machines(|config, _| config, |_| Authors::<Note>::default());
     cluster.wait_until_applied(3);
 
     // A node that has applied the command would refuse to start with the other program.
@@ -87,10 +87,10 @@ fn a_node_that_ignores_a_value_in_the_log_is_in_doubt() {
 
 #[test]
 fn a_restored_node_is_outnumbered_while_its_old_cluster_runs() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Scenario::start();
     cluster.stop(3);
 
-    let old = cluster.places.data_dir(NodeId(3));
+    let old = cluster.data_dir(3);
     let restored = old.with_file_name("restored");
     let (code, _, error) = told(&["restore", old.to_str().unwrap(), restored.to_str().unwrap()]);
     assert_eq!(code, 0, "{error}");
@@ -101,7 +101,7 @@ fn a_restored_node_is_outnumbered_while_its_old_cluster_runs() {
         .data_dir(restored);
     cluster.restart(3, |_| patient(config));
 
-    let status = cluster.runtime.block_on(cluster.node(3).status());
+    let status = cluster.runtime.block_on(cluster.raft(3).status());
     let NodeId(id) = status.unwrap().id;
     let (code, status) = expect_condition(cluster.url(3), id, "outnumbered", "refuses requests");
     assert!(code >= 3, "{status}");

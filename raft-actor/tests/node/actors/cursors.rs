@@ -10,7 +10,7 @@ async fn a_cursor_stays_before_a_future_that_has_not_finished() {
         (Kind::ActFuture, Fault::Hang),
         (Kind::Future, Fault::Panic),
     ] {
-        let mut cluster = local_node();
+        let mut cluster = local_node_with_quick_stops();
         let indexes = commit(&cluster[1], 0..10).await;
         let record = Record::with_faults([(4, fault)]);
         cluster[1]

@@ -118,7 +118,7 @@ pub(super) fn saved_position(cluster: &Cluster, id: u64) -> LogIndex {
 #[actix::test]
 async fn a_cursor_does_not_pass_a_backlog_whose_requests_the_stopping_node_refuses() {
     for request in Request::ALL {
-        let cluster = local_node();
+        let cluster = local_node_with_quick_stops();
         commit(&cluster[1], 0..1000).await;
         let events = Requester::subscribe(&cluster[1], request).await;
         wait_until("a success", async || !events.borrow().succeeded.is_empty()).await;

@@ -60,7 +60,7 @@ async fn a_follower_delivers_its_own_commands_before_it_stops() {
 
 #[actix::test]
 async fn a_shutdown_saves_the_progress_of_a_slow_actor() {
-    let mut cluster = local_node();
+    let mut cluster = local_node_with_quick_stops();
     let indexes = commit(&cluster[1], 0..60).await;
     let record = Record::with_faults([(10, Fault::Slow(50)), (40, Fault::Hang)]);
     cluster[1]
@@ -73,7 +73,7 @@ async fn a_shutdown_saves_the_progress_of_a_slow_actor() {
 #[actix::test]
 async fn stalled_actors_share_one_timeout_and_one_warning() {
     let (logs, _guard) = CapturedLogs::capture("warn");
-    let cluster = local_node();
+    let cluster = local_node_with_quick_stops();
     commit(&cluster[1], 0..1).await;
     // With a separate timeout for each of these actors, the shutdown would exceed the test's limit.
     for _ in 0..200 {
@@ -88,7 +88,7 @@ async fn stalled_actors_share_one_timeout_and_one_warning() {
 async fn an_actor_that_blocks_the_delivery_thread_does_not_fail_a_shutdown() {
     let arbiter = Arbiter::new().handle();
     let mut cluster = Cluster::without_sockets(1)
-        .configure(|it| it.delivery_arbiter(arbiter.clone()))
+        .configure(|it| quick_stops(it).delivery_arbiter(arbiter.clone()))
         .start();
     let indexes = commit(&cluster[1], 0..5).await;
     let record = Record::with_faults([(4, Fault::Hang)]);

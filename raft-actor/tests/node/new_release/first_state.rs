@@ -3,8 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use raft_actor::testing::TestCluster;
-use raft_actor::{Config, NodeId, StartError};
+use raft_actor::{Config, StartError};
 use test_support::free_address;
 
 use super::releases::First;
@@ -49,8 +48,8 @@ async fn a_first_state_is_imported_again_only_after_its_mark_is_deleted() {
     start("data").await.unwrap();
     fs::remove_file(&mark).unwrap();
 
-    let cluster = TestCluster::new(1).unwrap();
-    import(cluster.address(NodeId(1)), &file, &path("test"))
+    let cluster = Cluster::in_folders(1);
+    import(cluster.address(1), &file, &path("test"))
         .await
         .unwrap();
     assert_eq!(start("lost").await.unwrap(), ["old"]);

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::sync::{Arc, LazyLock, Mutex};
+use std::time::Duration;
 
 use tracing::Dispatch;
 use tracing::subscriber::DefaultGuard;
@@ -11,6 +12,13 @@ use tracing_subscriber::EnvFilter;
 /// `Config::current_thread`.
 #[derive(Clone, Default)]
 pub(crate) struct CapturedLogs(Arc<Mutex<Vec<u8>>>);
+
+/// Whether a line reports a delay that a busy machine can cause. `elapsed` is how long the nodes have run.
+pub(crate) fn reports_delay(line: &str, elapsed: Duration) -> bool {
+    let could_lack_leader = elapsed >= Duration::from_secs(5);
+    line.contains("a write of the log took long")
+        || (could_lack_leader && line.contains("no leader has been known for"))
+}
 
 impl Write for CapturedLogs {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {

@@ -6,8 +6,8 @@ use actix::prelude::*;
 use bytes::Bytes;
 use raft_actor::{Compacted, Delivered, DeliveredBatch, RaftActor, Subscribe, read_snapshot};
 
-use super::adder::AdderState;
 use super::{Requests, wait_for};
+use test_cluster::AdderState;
 
 /// A subscriber that records its events. Clones share the records.
 #[derive(Clone, Default)]

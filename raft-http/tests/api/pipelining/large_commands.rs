@@ -5,7 +5,7 @@ use super::*;
 /// Makes 1,024 calls through a proxy that accepts bodies of up to `limit` bytes. The calls at the positions `large` exceed
 /// that limit, and must be the only ones that fail.
 async fn check_refusals(limit: usize, large: &[usize]) {
-    let cluster = Served::counters(1).await;
+    let cluster = serve_counters(1).await;
     let node = cluster.http(1);
     let url = proxy(async move |request| {
         if request.body.len() > limit {

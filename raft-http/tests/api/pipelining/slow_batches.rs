@@ -1,7 +1,6 @@
 //! Batches that take longer than a node waits for the commit of a predecessor.
 
-use raft_actor::testing::TestCluster;
-use raft_actor::{EntryContext, NodeId, SimpleStateMachine};
+use raft_actor::{EntryContext, SimpleStateMachine};
 use serde::{Deserialize, Serialize};
 
 use super::*;
@@ -22,8 +21,8 @@ impl SimpleStateMachine for SlowCounter {
 
 #[tokio::test]
 async fn a_batch_waits_while_another_node_has_its_predecessor_and_applies_slowly() {
-    let nodes = patient_cluster(3).start_with(SlowCounter::default).await;
-    let cluster = Served::serve(nodes.unwrap(), 3, Api::of::<SlowCounter>, |config| config).await;
+    let nodes = Cluster::in_folders(3).run_with(SlowCounter::default).await;
+    let cluster = nodes.serve(Api::of::<SlowCounter>).await;
     let (client, mut batches) = connect_after_one_call(&cluster).await;
 
     let raft = cluster.raft(1);
@@ -49,15 +48,14 @@ async fn a_batch_waits_while_another_node_has_its_predecessor_and_applies_slowly
 
 #[tokio::test]
 async fn without_a_majority_a_batch_does_not_wait_until_the_propose_timeout() {
-    let nodes = TestCluster::new(3)
-        .unwrap()
-        .configure(|config| config.propose_timeout(Duration::from_hours(1)));
-    let nodes = nodes.start_with(SlowCounter::default).await.unwrap();
-    let mut cluster = Served::serve(nodes, 3, Api::of::<SlowCounter>, |config| config).await;
+    let nodes =
+        Cluster::in_folders(3).configure(|config| config.propose_timeout(Duration::from_hours(1)));
+    let nodes = nodes.run_with(SlowCounter::default).await;
+    let mut cluster = nodes.serve(Api::of::<SlowCounter>).await;
     let node = cluster.http(1);
     let session = open_session(&node).await;
 
-    cluster.nodes.disconnect(NodeId(1));
+    cluster.disconnect(1);
     let answer = crate::support::in_time(node.post("/v1/batches", batch(&session, 2, 1))).await;
     answer.problem(503, "busy", "none");
 }
@@ -73,7 +71,7 @@ mod slow {
         /// Together, these batches take longer than the client pauses after a failure.
         const ROUNDS: usize = 20;
 
-        let cluster = Served::counters(1).await;
+        let cluster = serve_counters(1).await;
         let node = cluster.http(1);
         let refusals = Arc::new(AtomicUsize::new(0));
         let counted = Arc::clone(&refusals);

@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use super::merged::{JSON_LINES, serve};
-use crate::support::{Counters, PATIENCE, in_time};
+use crate::support::{Connect as _, Counters, PATIENCE, in_time};
 
 /// Creates a client whose timeouts are longer than any wait of a test.
 fn connect(address: impl ToString) -> Client {

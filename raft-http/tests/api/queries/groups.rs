@@ -10,19 +10,19 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use http_body_util::BodyExt as _;
-use raft_actor::NodeId;
 use raft_http::axum::Router;
 use raft_http::axum::response::Response;
 use raft_http::wire::Json;
 use raft_http::{Access, Api};
 use serde_json::Value;
+use test_cluster::Cluster;
 use tokio::time::timeout;
 use tower_service::Service as _;
 
 use super::merged::{JSON_LINES, serve};
 use super::outage::{self, lose_majority};
 use super::{Probe, add, answer, start};
-use crate::support::{Counters, PATIENCE, Served, eventually, in_time, patient_cluster};
+use crate::support::{Connect as _, Counters, PATIENCE, eventually, in_time};
 
 const LINEARIZABLE: &str = "/v1/queries";
 const STALE: &str = "/v1/queries?stale=true";
@@ -52,7 +52,7 @@ fn begin(router: &Router, path: &str, query: impl Into<Value>) -> Pending {
 }
 
 /// Returns a router for node 1, and the unfinished response to `query`. While that response exists, no query is alone.
-async fn router(served: &Served, api: Api, query: impl Into<Value>) -> (Router, Response) {
+async fn router(served: &Cluster, api: Api, query: impl Into<Value>) -> (Router, Response) {
     let router = raft_http::router(served.raft(1), api, Access::new().insecure(true));
     let mut router = router.await.unwrap();
 
@@ -104,8 +104,8 @@ async fn stale_and_linearizable_queries_share_no_read() {
 
 #[tokio::test]
 async fn a_query_does_not_use_a_confirmation_from_before_its_arrival() {
-    let nodes = patient_cluster(2).start_with(Counters::default);
-    let mut served = Served::serve(nodes.await.unwrap(), 2, Api::of::<Counters>, |it| it).await;
+    let nodes = Cluster::in_folders(2).run_with(Counters::default);
+    let mut served = nodes.await.serve(Api::of::<Counters>).await;
     add(&served.http(1), "a").await;
     let probe = Arc::new(Probe::default());
     let blocking = Arc::clone(&probe);
@@ -118,7 +118,7 @@ async fn a_query_does_not_use_a_confirmation_from_before_its_arrival() {
     let confirmed = begin(&router, LINEARIZABLE, "wait");
     eventually(async || (probe.answering.load(SeqCst) == 1 + 1).then_some(())).await;
 
-    served.nodes.kill(NodeId(2)).await.unwrap();
+    served.kill(2).await;
     let late = begin(&router, LINEARIZABLE, "a");
     probe.released.store(1, SeqCst);
 

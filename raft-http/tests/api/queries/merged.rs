@@ -9,12 +9,13 @@ use hyper::body::Incoming;
 use raft_http::wire::Json;
 use raft_http::{Access, Api};
 use serde_json::{Value, json};
+use test_cluster::Cluster;
 use tokio::net::TcpSocket;
 use tower_service::Service as _;
 
 use super::{add, start};
 use crate::limits::MIB;
-use crate::support::{Counters, Http, PATIENCE, Served, eventually, in_time, single_node};
+use crate::support::{Connect as _, Counters, Http, PATIENCE, eventually, in_time};
 
 pub(super) const JSON_LINES: &str = "application/x-ndjson";
 
@@ -76,10 +77,10 @@ impl Lines {
     }
 }
 
-pub(super) async fn serve(api: impl Fn() -> Api) -> Served {
-    let nodes = single_node().start_with(Counters::default);
+pub(super) async fn serve(api: impl Fn() -> Api) -> Cluster {
+    let nodes = Cluster::in_folders(1).run_with(Counters::default);
     let change = |config: raft_http::HttpConfig| config.idle_timeout(10 * PATIENCE);
-    Served::serve(nodes.await.unwrap(), 1, api, change).await
+    nodes.await.serve_with(api, change).await
 }
 
 #[tokio::test]

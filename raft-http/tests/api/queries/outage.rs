@@ -3,17 +3,16 @@
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use futures_util::FutureExt as _;
-use raft_actor::NodeId;
-use raft_actor::testing::TestCluster;
 use raft_http::{Access, Api};
 use serde::de::DeserializeOwned;
 use serde_json::json;
+use test_cluster::Cluster;
 use tokio::task::JoinSet;
 use tower_service::Service as _;
 
 use super::merged::Lines;
 use super::{add, query};
-use crate::support::{Counters, PATIENCE, Served, eventually, in_time, patient};
+use crate::support::{Connect as _, Counters, PATIENCE, eventually, in_time};
 
 /// Answers each query with the counter `a`.
 pub(super) fn api<Q: DeserializeOwned + Send + 'static>() -> Api {
@@ -24,16 +23,15 @@ pub(super) fn api<Q: DeserializeOwned + Send + 'static>() -> Api {
 }
 
 /// Starts two nodes whose counter `a` is 1, and kills node 2. No read times out during a test.
-pub(super) async fn lose_majority(api: fn() -> Api) -> Served {
-    let nodes = TestCluster::new(2)
-        .unwrap()
-        .configure(|config| patient(config).propose_timeout(10 * PATIENCE))
-        .start_with(Counters::default);
-    let mut served = Served::serve(nodes.await.unwrap(), 2, api, |config| config).await;
+pub(super) async fn lose_majority(api: fn() -> Api) -> Cluster {
+    let nodes = Cluster::in_folders(2)
+        .configure(|config| config.propose_timeout(10 * PATIENCE))
+        .run_with(Counters::default);
+    let mut served = nodes.await.serve(api).await;
 
     add(&served.http(1), "a").await;
     served.raft(1).read_index().await.unwrap();
-    served.nodes.kill(NodeId(2)).await.unwrap();
+    served.kill(2).await;
     served
 }
 
@@ -68,7 +66,7 @@ async fn queries_that_wait_for_a_majority_do_not_block_a_stale_query() {
     assert!(single.try_join_next().is_none());
     assert!(merged.next().now_or_never().is_none());
 
-    served.nodes.restart(NodeId(2)).await.unwrap();
+    served.restart(2).await;
     for answer in single.join_all().await {
         assert_eq!(answer.ok()["value"], 1);
     }

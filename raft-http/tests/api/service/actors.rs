@@ -10,18 +10,18 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use raft_actor::messages::GetHealth;
-use raft_actor::testing::TestCluster;
 use raft_actor::{
-    ApplyError, Delivered, EntryContext, Fatal, NodeId, Position, Propose, Raft, RaftActor, Read,
-    Shutdown, SimpleStateMachine, Subscribe, SubscriptionEnd, WaitForEnd, block_on,
+    ApplyError, Delivered, EntryContext, Fatal, Position, Propose, Raft, RaftActor, Read, Shutdown,
+    SimpleStateMachine, Subscribe, SubscriptionEnd, WaitForEnd, block_on,
 };
 use raft_http::{ActorProgram, Api, Service};
+use test_cluster::Cluster;
 
 use super::{Seat, statuses};
-use crate::support::{PATIENCE, eventually, single_node};
+use crate::support::{PATIENCE, eventually};
 
-fn service(cluster: &TestCluster) -> Service {
-    Service::new(cluster.config(NodeId(1)), "127.0.0.1:0")
+fn service(cluster: &Cluster) -> Service {
+    Service::new(cluster.config(1), "127.0.0.1:0")
 }
 
 /// Also checks that the node has released its folder and its address.
@@ -29,10 +29,10 @@ fn run<F>(code: impl FnOnce(ActorProgram) -> F + Send + 'static) -> ExitCode
 where
     F: Future<Output = Result<(), Fatal>> + 'static,
 {
-    let cluster = single_node();
+    let cluster = Cluster::in_folders(1);
     let exit_code = service(&cluster).run_actors(code);
 
-    let successor = block_on(Raft::start(cluster.config(NodeId(1)))).unwrap();
+    let successor = block_on(Raft::start(cluster.config(1))).unwrap();
     block_on(successor.shutdown()).unwrap();
     exit_code
 }
@@ -71,7 +71,7 @@ impl Handler<Delivered> for Reporter {
 fn the_service_is_ready_after_the_code_has_returned_and_the_actors_keep_running() {
     let (sender, events) = mpsc::channel();
     let (migrated, has_migrated) = mpsc::channel();
-    let cluster = single_node();
+    let cluster = Cluster::in_folders(1);
     let code = service(&cluster)
         .migrate(async move |_| Ok(migrated.send(())?))
         .task(async |raft| {
@@ -155,8 +155,8 @@ fn a_later_panic_gives_the_exit_code_1() {
 
 #[test]
 fn a_failure_after_the_loss_of_the_leader_gives_the_exit_code_1() {
-    let cluster = TestCluster::new(2).unwrap();
-    let peer_config = cluster.config(NodeId(2));
+    let cluster = Cluster::in_folders(2);
+    let peer_config = cluster.config(2);
     let peer = std::thread::spawn(|| block_on(Raft::start(peer_config)).unwrap());
 
     let code = service(&cluster).run_actors(async |program| {
@@ -186,7 +186,7 @@ fn the_exit_code_of_a_failed_node_takes_precedence() {
     }
 
     // Alone, this error of the startup code would give 2.
-    let code = service(&single_node()).run_actors(async |program| {
+    let code = service(&Cluster::in_folders(1)).run_actors(async |program| {
         let node = program.start_with(Broken, |_| Api::new()).await;
         node.do_send(Propose::of(&())?);
         node.send(WaitForEnd).await??;
@@ -197,8 +197,8 @@ fn the_exit_code_of_a_failed_node_takes_precedence() {
 
 #[test]
 fn the_start_does_not_return_if_the_node_cannot_start() {
-    let cluster = single_node();
-    let _owner_of_the_folder = block_on(Raft::start(cluster.config(NodeId(1)))).unwrap();
+    let cluster = Cluster::in_folders(1);
+    let _owner_of_the_folder = block_on(Raft::start(cluster.config(1))).unwrap();
 
     let (returned, has_returned) = mpsc::channel();
     let code = service(&cluster).run_actors(async move |program| {
@@ -222,7 +222,7 @@ fn a_second_start_panics() {
 #[tokio::test]
 #[should_panic = "runtime"]
 async fn a_call_inside_a_runtime_panics() {
-    let _ = service(&single_node()).run_actors(async |_| Ok(()));
+    let _ = service(&Cluster::in_folders(1)).run_actors(async |_| Ok(()));
 }
 
 #[test]
@@ -246,7 +246,7 @@ fn a_panic_in_an_actor_ends_only_that_actor() {
 #[test]
 fn a_cursor_keeps_its_saved_position_after_system_stop() {
     let (sender, _events) = mpsc::channel();
-    let cluster = single_node();
+    let cluster = Cluster::in_folders(1);
     let code = service(&cluster).run_actors(async |program| {
         let node = start(&program).await;
         let reporter = Reporter(sender).start().recipient();
@@ -265,9 +265,9 @@ fn a_cursor_keeps_its_saved_position_after_system_stop() {
 }
 
 /// Restarts the node, proposes the command "next", and returns the first command after the cursor "reporter".
-fn first_unhandled_command(cluster: &TestCluster) -> bytes::Bytes {
+fn first_unhandled_command(cluster: &Cluster) -> bytes::Bytes {
     block_on(async {
-        let raft = Raft::start(cluster.config(NodeId(1))).await.unwrap();
+        let raft = Raft::start(cluster.config(1)).await.unwrap();
         raft.propose("next").await.unwrap();
 
         let cursor = Position::Cursor("reporter".into());
@@ -281,7 +281,7 @@ fn first_unhandled_command(cluster: &TestCluster) -> bytes::Bytes {
 #[test]
 fn the_program_can_write_after_the_notice_and_its_cursor_is_saved() {
     let (sender, events) = mpsc::channel();
-    let cluster = single_node();
+    let cluster = Cluster::in_folders(1);
     let code = service(&cluster)
         .task(async |_| Err("this stops the service".into()))
         .run_actors(async |program| {

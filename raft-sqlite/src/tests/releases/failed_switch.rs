@@ -47,8 +47,8 @@ async fn assert_stops(db: Db<Cents<false>>) {
 async fn the_node_stops_until_the_migration_is_corrected() {
     // The switch of the library can come earlier, or in the same entry.
     for library in [3, 4] {
-        let cluster = TestCluster::new(1).unwrap();
-        let config = || cluster.config(NodeId(1));
+        let cluster = Cluster::in_folders(1);
+        let config = || cluster.config(1);
         let old = start::<Old>(config().at_library_version(library)).await;
         assert_eq!(old.apply(&OldCommand::Add(1)).await.unwrap(), 2);
 
@@ -66,9 +66,9 @@ async fn a_new_cluster_starts_although_there_is_nothing_to_migrate() {
     const SCHEMA: &str = "CREATE TABLE t (n); INSERT INTO t VALUES (1)";
 
     for (initial_schema, migration) in [("", SCHEMA), (SCHEMA, "SELECT 1")] {
-        let cluster = TestCluster::new(1).unwrap();
+        let cluster = Cluster::in_folders(1);
         let options = Options::new().initial_schema(initial_schema);
-        let db = Db::<Cents<false>>::start_with(patient(cluster.config(NodeId(1))), options);
+        let db = Db::<Cents<false>>::start_with(cluster.config(1), options);
         let db = db.await.unwrap();
 
         db.migrate(&[Migration::new("t", migration)]).await.unwrap();

@@ -42,16 +42,13 @@ impl Application for Reduced {
     }
 }
 
-fn config(cluster: &TestCluster, host: u64) -> Config {
-    patient(Config::at(cluster.address(NodeId(host))))
-        .cluster([1, 2, 3].map(|it| cluster.address(NodeId(it))))
-        .data_dir(cluster.data_dir(NodeId(host)))
+fn config(cluster: &Cluster, host: u64) -> Config {
+    patient(Config::at(cluster.address(host)))
+        .cluster([1, 2, 3].map(|it| cluster.address(it)))
+        .data_dir(cluster.data_dir(host))
 }
 
-async fn upgrade<A: Application, B: Application>(
-    cluster: &TestCluster,
-    old: Vec<Db<A>>,
-) -> Vec<Db<B>> {
+async fn upgrade<A: Application, B: Application>(cluster: &Cluster, old: Vec<Db<A>>) -> Vec<Db<B>> {
     let mut new = Vec::new();
     for (db, host) in old.into_iter().zip(1..) {
         let db = replace(db, config(cluster, host)).await;
@@ -61,9 +58,9 @@ async fn upgrade<A: Application, B: Application>(
     new
 }
 
-async fn replace_last_node<A: Application>(cluster: &TestCluster, nodes: &mut [Db<A>]) {
+async fn replace_last_node<A: Application>(cluster: &Cluster, nodes: &mut [Db<A>]) {
     nodes[2].raft().shutdown().await.unwrap();
-    std::fs::remove_dir_all(cluster.data_dir(NodeId(3))).unwrap();
+    std::fs::remove_dir_all(cluster.data_dir(3)).unwrap();
     nodes[2] = start(config(cluster, 3)).await;
 }
 
@@ -90,7 +87,7 @@ mod slow {
     #[tokio::test]
     #[ignore = "slow"]
     async fn a_node_can_be_replaced_after_every_release() {
-        let cluster = &TestCluster::new(3).unwrap();
+        let cluster = &Cluster::in_folders(3);
         let first = async |host| start::<Old>(config(cluster, host)).await;
         let nodes = Vec::from(<[_; 3]>::from(tokio::join!(first(1), first(2), first(3))));
         nodes[0].apply(&OldCommand::Add(2)).await.unwrap();

@@ -35,10 +35,10 @@ fn after_a_signal_the_server_closes_and_the_node_runs_until_the_code_returns() {
     in_own_process(|| {
         for signal in [Signal::TERM, Signal::INT] {
             let (sender, events) = mpsc::channel();
-            let cluster = single_node();
+            let cluster = Cluster::in_folders(1);
             let address = test_support::free_address();
 
-            let service = Service::new(cluster.config(NodeId(1)), address.as_str());
+            let service = Service::new(cluster.config(1), address.as_str());
             let code = service.run_actors(async move |program| {
                 let node = start(&program).await;
                 let reporter = Reporter(sender).start().recipient();
@@ -147,7 +147,7 @@ fn the_actors_run_until_the_node_has_stopped() {
 fn a_signal_stops_a_program_whose_code_has_returned_and_saves_its_cursor() {
     in_own_process(|| {
         let (sender, _events) = mpsc::channel();
-        let cluster = single_node();
+        let cluster = Cluster::in_folders(1);
         let code = service(&cluster).run_actors(async |program| {
             let node = start(&program).await;
             let reporter = Reporter(sender).start().recipient();
@@ -173,7 +173,7 @@ fn a_signal_stops_a_program_whose_code_has_returned_and_saves_its_cursor() {
 fn a_signal_ends_a_start_that_waits_for_other_nodes() {
     in_own_process(|| {
         let (returned, has_returned) = mpsc::channel();
-        let cluster = TestCluster::new(3).unwrap();
+        let cluster = Cluster::in_folders(3);
         let code = service(&cluster).run_actors(async move |program| {
             actix::spawn(async { raise(Signal::TERM) });
             start(&program).await;

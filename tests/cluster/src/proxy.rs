@@ -11,23 +11,25 @@ const SMALL_PACKET_BYTES: usize = 8 << 10;
 
 /// Forwards the connections to one node.
 #[derive(Default)]
-pub(crate) struct Proxy {
+pub struct Proxy {
     /// If set, each connection is limited to 8 Mbit/s.
-    pub(crate) is_slow: AtomicBool,
-    pub(crate) is_paused: AtomicBool,
+    pub is_slow: AtomicBool,
+    /// If set, nothing is forwarded, and the connections stay open.
+    pub is_paused: AtomicBool,
     /// If set, a connection is closed when more than a small packet arrives at once.
-    pub(crate) breaks_at_large_packets: AtomicBool,
+    pub breaks_at_large_packets: AtomicBool,
     /// Changing this counter closes all connections, and discards the data that they have not delivered.
-    pub(crate) generation: AtomicU64,
+    pub generation: AtomicU64,
 }
 
 impl Proxy {
     /// Starts a proxy that forwards to the address `to`. Returns the proxy and the address on which it listens.
-    pub(crate) fn start(to: String) -> (Arc<Self>, String) {
+    pub fn start(to: String) -> (Arc<Self>, String) {
         Self::start_at("127.0.0.1:0", to)
     }
 
-    pub(crate) fn start_at(address: &str, to: String) -> (Arc<Self>, String) {
+    /// Like [`start`](Self::start), but listens on `address`.
+    pub fn start_at(address: &str, to: String) -> (Arc<Self>, String) {
         let listener = TcpListener::bind(address).unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let proxy = Arc::new(Self::default());

@@ -8,18 +8,23 @@ use raft_actor::members::{GetMembers, Members};
 use raft_actor::messages::GetStatus;
 use raft_actor::monitoring::NodeStatus;
 use raft_actor::{Committed, NodeId, Propose, RaftActor, Read, Shutdown};
+use test_support::TIMEOUT;
+use test_support::asynchronous::wait_for;
 use tokio::task::JoinHandle;
 
-use super::{Adder, LIMIT, add_command, wait_for};
+use crate::{Adder, add_command};
 
 /// A node that shuts down when this value is dropped, so that it takes no CPU time from later tests.
-pub(crate) struct Node {
-    pub(crate) actor: Addr<RaftActor>,
-    pub(crate) id: NodeId,
+pub struct Node {
+    /// The actor, to which a node also dereferences.
+    pub actor: Addr<RaftActor>,
+    /// The id in the cluster.
+    pub id: NodeId,
 }
 
 impl Node {
-    pub(crate) async fn new(actor: Addr<RaftActor>) -> Self {
+    /// Takes over an actor that has started.
+    pub async fn new(actor: Addr<RaftActor>) -> Self {
         let id = actor.status().await.id;
         Self { actor, id }
     }
@@ -40,7 +45,11 @@ impl Drop for Node {
 }
 
 /// Requests that panic if the node's actor has stopped.
-pub(crate) trait Requests {
+#[allow(
+    async_fn_in_trait,
+    reason = "the tests await these futures on their own thread"
+)]
+pub trait Requests {
     /// Sends the message at once, from a task. A request to a full mailbox is only sent while its future is polled.
     fn spawn_send<M: Message<Result: Send> + Send + 'static>(
         &self,
@@ -64,6 +73,7 @@ pub(crate) trait Requests {
         self.ask(message).await.unwrap_or_else(failed)
     }
 
+    /// Proposes a command that must succeed.
     async fn commit(&self, command: impl Into<Propose>) -> Committed {
         self.ask_ok::<Propose, _, _>(command.into()).await
     }
@@ -79,10 +89,12 @@ pub(crate) trait Requests {
         self.ask_ok(read).await.value
     }
 
+    /// Returns the current status.
     async fn status(&self) -> NodeStatus {
         self.ask(GetStatus).await
     }
 
+    /// Returns the members as the leader sees them.
     async fn members(&self) -> Members {
         self.ask_ok(GetMembers).await
     }
@@ -97,6 +109,7 @@ pub(crate) trait Requests {
         wait_for(what, async || Some(self.status().await).filter(&condition)).await
     }
 
+    /// Waits until the node is connected to all members.
     async fn wait_for_connections(&self) {
         let connected = |status: &NodeStatus| status.members.iter().all(|member| member.connected);
         self.wait_for("connections to all members", connected).await;
@@ -134,6 +147,6 @@ impl Requests for Addr<RaftActor> {
 
 /// Waits for a response. The limit is longer than the timeout of a request, whose own error says more.
 async fn response<T>(sent: impl Future<Output = Result<T, MailboxError>>) -> T {
-    let answered = tokio::time::timeout(2 * LIMIT, sent).await;
+    let answered = tokio::time::timeout(2 * TIMEOUT, sent).await;
     answered.expect("the node has not responded").unwrap()
 }

@@ -12,55 +12,62 @@ use raft_actor::{
     StateMachine, read_snapshot, write_snapshot,
 };
 use serde::{Deserialize, Serialize};
-
-use super::LIMIT;
+use test_support::TIMEOUT;
 
 /// Lets a test block a state machine, and count its calls. Clones share the state.
 #[derive(Clone, Default)]
-pub(crate) struct Gate {
+pub struct Gate {
     is_blocked: Arc<(Mutex<bool>, Condvar)>,
     calls: Arc<AtomicU64>,
 }
 
 impl Gate {
-    pub(crate) fn set_blocked(&self, is_blocked: bool) {
+    /// Blocks the gate, or lets all waiting calls continue.
+    pub fn set_blocked(&self, is_blocked: bool) {
         *self.is_blocked.0.lock().unwrap() = is_blocked;
         self.is_blocked.1.notify_all();
     }
 
     /// Counts a call, and waits while the gate is blocked. The wait has a limit, in case the test has failed.
-    pub(crate) fn pass(&self) {
+    pub fn pass(&self) {
         self.calls.fetch_add(1, Ordering::SeqCst);
         let (is_blocked, changed) = &*self.is_blocked;
-        drop(changed.wait_timeout_while(is_blocked.lock().unwrap(), 2 * LIMIT, |it| *it));
+        drop(changed.wait_timeout_while(is_blocked.lock().unwrap(), 2 * TIMEOUT, |it| *it));
     }
 
     /// The number of calls of [`pass`](Self::pass), including a call that is waiting.
-    pub(crate) fn calls(&self) -> u64 {
+    pub fn calls(&self) -> u64 {
         self.calls.load(Ordering::SeqCst)
     }
 }
 
 /// A command of [`Adder`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Command {
+pub enum Command {
+    /// Adds a number to the sum.
     Add(u64),
+    /// Is refused.
     Refuse,
+    /// Makes `apply` panic.
     Panic,
     /// Requests a response of the given length, in bytes.
     Long(usize),
+    /// Takes this many milliseconds.
     Sleep(u64),
 }
 
-pub(crate) fn add_command(n: u64) -> Propose {
+/// Returns the proposal of a [`Command::Add`].
+pub fn add_command(n: u64) -> Propose {
     Propose::of(&Command::Add(n)).unwrap()
 }
 
+/// The state of an [`Adder`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct AdderState {
-    pub(crate) sum: u64,
+pub struct AdderState {
+    /// The sum of the added numbers.
+    pub sum: u64,
     /// How many commands were applied.
-    pub(crate) count: u64,
+    pub count: u64,
     /// The library's encoded record of sessions and proposal outcomes. It is stored here only if the state machine
     /// persists its state in a file.
     #[serde(with = "serde_bytes")]
@@ -70,16 +77,17 @@ pub(crate) struct AdderState {
 /// A state machine that adds numbers. Each response is the running sum, which shows whether a command was applied
 /// twice.
 #[derive(Clone, Default)]
-pub(crate) struct Adder {
-    pub(crate) state: AdderState,
+pub struct Adder {
+    /// What a snapshot contains.
+    pub state: AdderState,
     /// If set, the state machine returns wrong responses, to simulate a replica that has diverged.
-    pub(crate) is_faulty: Arc<AtomicBool>,
+    pub is_faulty: Arc<AtomicBool>,
     /// The file that contains the state, if there is one.
-    pub(crate) state_file: Option<PathBuf>,
+    pub state_file: Option<PathBuf>,
     /// How many more times the state file can be written.
-    pub(crate) writes_left: Option<Arc<AtomicU64>>,
+    pub writes_left: Option<Arc<AtomicU64>>,
     /// Every call of `apply` passes this gate.
-    pub(crate) gate: Gate,
+    pub gate: Gate,
 }
 
 impl StateMachine for Adder {
