@@ -1,14 +1,17 @@
 //! Tests what the nodes log at their first start, and while one node restarts.
 
+use std::time::Instant;
+
 use raft_actor::{Config, RaftActor};
 
 use crate::support::{
-    CapturedLogs, Cluster, Host, Node, Requests, STEADY, election_timeout, wait_until,
+    CapturedLogs, Cluster, Host, Node, Requests, patient, reports_delay, wait_until,
 };
 
 #[actix::test]
 async fn a_first_start_logs_only_the_address_the_awaited_nodes_the_leader_and_the_cluster() {
     let (logs, _guard) = CapturedLogs::capture("info");
+    let began = Instant::now();
     let folder = tempfile::tempdir().unwrap();
     let hosts = [(); 3].map(|()| Host::new());
     let start = |host: &Host| {
@@ -16,7 +19,7 @@ async fn a_first_start_logs_only_the_address_the_awaited_nodes_the_leader_and_th
             .cluster(hosts.iter().map(|it| &it.address))
             .data_dir(folder.path().join(host.address.replace(':', "-")))
             .current_thread();
-        actix::spawn(RaftActor::start(election_timeout(STEADY)(config)))
+        actix::spawn(RaftActor::start(patient(config)))
     };
     let count = |part: &str| {
         logs.lines()
@@ -54,11 +57,10 @@ async fn a_first_start_logs_only_the_address_the_awaited_nodes_the_leader_and_th
         "formed a new cluster",
         "this node leads",
         "following node",
-        // A busy machine can delay a write.
-        "a write of the log took long",
     ];
     let mut others = logs.lines();
     others.retain(|line| !expected.iter().any(|part| line.contains(part)));
+    others.retain(|line| !reports_delay(line, began.elapsed()));
     assert_eq!(others, [""; 0]);
 }
 
@@ -97,6 +99,7 @@ async fn a_lost_leader_its_return_and_a_later_switch_are_logged() {
 #[actix::test]
 async fn a_restart_logs_one_line_per_peer_without_warnings() {
     let (lines, _guard) = CapturedLogs::capture("info");
+    let began = Instant::now();
     let mut cluster = Cluster::new(3).configure(Config::current_thread).start();
     // The two other nodes notice the restart only if they are connected to the restarting node.
     let other = cluster.wait_until_healthy().await % 3 + 1;
@@ -120,11 +123,9 @@ async fn a_restart_logs_one_line_per_peer_without_warnings() {
     assert!(!after.concat().contains("connection lost"));
     let all = lines.lines();
     let alarming = |line: &&String| line.contains(" WARN ") || line.contains(" ERROR ");
-    // A busy machine can delay a write.
-    let is_pause = |line: &&String| line.contains("a write of the log took long");
     let alarms: Vec<_> = all
         .iter()
-        .filter(|line| alarming(line) && !is_pause(line))
+        .filter(|line| alarming(line) && !reports_delay(line, began.elapsed()))
         .collect();
     assert!(alarms.is_empty(), "{alarms:#?}");
 

@@ -48,8 +48,26 @@ async fn all_nodes_return_the_same_responses_and_states() {
 
 #[actix::test]
 async fn long_responses_reach_callers_on_followers() {
-    let cluster = Cluster::adders(3).start_stable(NEVER).await;
-    let follower = cluster.follower().await;
+    let follower = 2;
+    let gate = Gate::default();
+    let blockable = Adder {
+        gate: gate.clone(),
+        ..Adder::default()
+    };
+    let cluster = Cluster::new(3)
+        .machine(move |id| {
+            if id == follower {
+                blockable.clone()
+            } else {
+                Adder::default()
+            }
+        })
+        .start_stable(NEVER)
+        .await;
+
+    // A follower that has applied a command takes the response from its own ledger if the leader's answer is late.
+    gate.set_blocked(true);
+
     // Together, the responses are longer than a frame can be.
     let long = |len| {
         let proposed = Propose::of(&Command::Long(len)).unwrap();
@@ -64,6 +82,8 @@ async fn long_responses_reach_callers_on_followers() {
         Err(ProposeError::ResponseForgotten { .. }) => {}
         other => panic!("{:?}", other.map(|committed| committed.index)),
     }
+
+    gate.set_blocked(false);
     assert_eq!(cluster[follower].sum_and_count().await, (0, 401));
     cluster.shut_down().await;
 }

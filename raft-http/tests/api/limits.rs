@@ -119,10 +119,13 @@ async fn small_requests_that_wait_count_with_all_their_commands_and_queries() {
         ("/v1/queries", "application/x-ndjson", queries, 1100),
     ] {
         assert!(body.len() < 16 << 10, "the body alone does not count");
-        let nodes = Cluster::in_folders(2).run_with(Padding::default).await;
+        // The first request must still wait when the server has read the last one.
+        let timeout = 10 * PATIENCE;
+        let nodes = Cluster::in_folders(2).configure(|config| config.propose_timeout(timeout));
         let api = || Api::of::<Padding>().queries(|_: &Padding, _: u8| ());
-        let cluster = nodes.serve(api).await;
-        let http = cluster.http(1).with("content-type", content_type);
+        let cluster = nodes.run_with(Padding::default).await.serve(api).await;
+        let mut http = cluster.http(1).with("content-type", content_type);
+        http.timeout = timeout;
         http.send("POST", path, body.clone()).await.ok();
 
         // Without a majority, the requests wait.

@@ -96,6 +96,8 @@ impl Connect for Cluster {
 pub(crate) struct Http {
     pub(crate) address: String,
     headers: Vec<(String, String)>,
+    /// How long a request waits for the head of its response.
+    pub(crate) timeout: Duration,
 }
 
 #[derive(Debug)]
@@ -136,6 +138,7 @@ impl Http {
         Self {
             headers: vec![("host".to_owned(), address.clone())],
             address,
+            timeout: PATIENCE,
         }
     }
 
@@ -196,9 +199,9 @@ impl Http {
         let request = self.headers.iter().fold(request, |request, (name, value)| {
             request.header(name, value)
         });
-        in_time(sender.send_request(request.body(Full::new(body.into())).unwrap()))
-            .await
-            .unwrap()
+        let response = sender.send_request(request.body(Full::new(body.into())).unwrap());
+        let in_time = tokio::time::timeout(self.timeout, response).await;
+        in_time.expect("timed out").unwrap()
     }
 }
 

@@ -16,7 +16,6 @@ use test_cluster::Cluster;
 use test_support::asynchronous::wait_until;
 
 use super::cluster::{select, start_with_users};
-use super::patient;
 use crate::{Application, Connection, Context, Db, Error, Options, checksum};
 
 /// Too large to be converted at once.
@@ -24,7 +23,7 @@ const LARGE: &str = "CREATE TABLE large AS
     WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 600) SELECT i, printf('%010000d', i) FROM n";
 
 fn at_version_3(config: Config) -> Config {
-    patient(config).at_library_version(3)
+    config.at_library_version(3)
 }
 
 fn file_names(folder: &Path) -> Vec<OsString> {
@@ -37,7 +36,7 @@ async fn has_checksums<A: Application>(db: &Db<A>) -> bool {
     file.is_ok_and(|file| checksum::is_on(&file).unwrap())
 }
 
-async fn switch(nodes: &[Db]) {
+async fn switch<A: Application>(nodes: &[Db<A>]) {
     for db in nodes {
         db.raft().allow_upgrade().await.unwrap();
     }
@@ -55,11 +54,11 @@ async fn warning(db: &Db) -> Option<String> {
     Some(warning.to_string())
 }
 
-async fn start_large(cluster: &Cluster) -> Vec<Db> {
+async fn start_large<A: Application>(cluster: &Cluster) -> Vec<Db<A>> {
     let starts = cluster
         .configs()
         .into_iter()
-        .map(|it| Db::start(at_version_3(it)));
+        .map(|it| Db::start_with(at_version_3(it), Options::new()));
     let nodes: Vec<_> = join_all(starts)
         .await
         .into_iter()
@@ -73,7 +72,7 @@ async fn start_large(cluster: &Cluster) -> Vec<Db> {
     nodes
 }
 
-async fn shut_down(nodes: &[Db]) {
+async fn shut_down<A: Application>(nodes: &[Db<A>]) {
     for db in nodes {
         db.raft().shutdown().await.unwrap();
     }
@@ -90,7 +89,15 @@ async fn a_new_cluster_has_checksums_from_its_first_write_on() {
 #[tokio::test]
 async fn large_databases_are_converted_one_at_a_time_and_never_by_the_leader() {
     let cluster = Cluster::in_folders(3);
-    let nodes = start_large(&cluster).await;
+    let nodes = start_large::<Slow<1>>(&cluster).await;
+    // The first conversion is slow until the test has seen it.
+    let index = "CREATE INDEX slow ON large (i) WHERE slow(i)";
+    nodes[0].execute(index, []).await.unwrap();
+    for db in &nodes {
+        db.file().await.unwrap();
+    }
+    IS_SLOW[1].store(true, Ordering::SeqCst);
+
     // The leader does not keep its priority while it converts.
     nodes[0].raft().set_priority(NodeId(2), 9).await.unwrap();
     switch(&nodes).await;
@@ -110,6 +117,7 @@ async fn large_databases_are_converted_one_at_a_time_and_never_by_the_leader() {
                 assert_eq!(health.why, Some(NotReady::Converting));
                 assert_ne!(health.leader, Some(NodeId(id)));
                 seen.insert(id);
+                IS_SLOW[1].store(false, Ordering::SeqCst);
             }
         }
         (1..=3).all(|id| cluster.data_dir(id).join("state/2").exists())
@@ -136,7 +144,7 @@ async fn large_databases_are_converted_one_at_a_time_and_never_by_the_leader() {
 #[tokio::test]
 async fn the_only_voter_converts_a_large_database_at_its_next_start() {
     let cluster = Cluster::in_folders(1);
-    let nodes = start_large(&cluster).await;
+    let nodes: Vec<Db> = start_large(&cluster).await;
     switch(&nodes).await;
     wait_until("the warning", async || {
         warning(&nodes[0])
@@ -162,7 +170,7 @@ async fn the_only_voter_converts_a_large_database_at_its_next_start() {
 #[tokio::test]
 async fn a_node_whose_conversion_fails_serves_and_warns_and_the_others_take_their_turns() {
     let cluster = Cluster::in_folders(3);
-    let nodes = start_large(&cluster).await;
+    let nodes: Vec<Db> = start_large(&cluster).await;
     fs::write(cluster.data_dir(1).join("state/trial"), "not a folder").unwrap();
     switch(&nodes).await;
 
@@ -174,12 +182,13 @@ async fn a_node_whose_conversion_fails_serves_and_warns_and_the_others_take_thei
     shut_down(&nodes).await;
 }
 
-static IS_SLOW: AtomicBool = AtomicBool::new(false);
+/// Each test that uses [`Slow`] has its own flag.
+static IS_SLOW: [AtomicBool; 2] = [const { AtomicBool::new(false) }; 2];
 
-/// Has a function that takes 20 ms while [`IS_SLOW`] is set.
-struct Slow;
+/// Has a function that takes 20 ms while its flag in [`IS_SLOW`] is set.
+struct Slow<const FLAG: usize = 0>;
 
-impl Application for Slow {
+impl<const FLAG: usize> Application for Slow<FLAG> {
     type Command = ();
     type Response = ();
 
@@ -189,7 +198,7 @@ impl Application for Slow {
 
     fn setup(db: &Connection) -> rusqlite::Result<()> {
         db.create_scalar_function("slow", 1, FunctionFlags::SQLITE_DETERMINISTIC, |_| {
-            if IS_SLOW.load(Ordering::SeqCst) {
+            if IS_SLOW[FLAG].load(Ordering::SeqCst) {
                 std::thread::sleep(Duration::from_millis(20));
             }
             Ok(true)
@@ -215,7 +224,7 @@ async fn a_shutdown_cancels_a_conversion_and_the_next_start_repeats_it() {
     nodes[1].file().await.unwrap();
 
     // The conversion checks the index, which now takes 20 s.
-    IS_SLOW.store(true, Ordering::SeqCst);
+    IS_SLOW[0].store(true, Ordering::SeqCst);
     for db in &nodes {
         db.raft().allow_upgrade().await.unwrap();
     }
@@ -225,7 +234,7 @@ async fn a_shutdown_cancels_a_conversion_and_the_next_start_repeats_it() {
     nodes[0].raft().shutdown().await.unwrap();
     assert_eq!(file_names(&state), ["1"]);
 
-    IS_SLOW.store(false, Ordering::SeqCst);
+    IS_SLOW[0].store(false, Ordering::SeqCst);
     let db = start_slow(cluster.config(1)).await;
     wait_until("the checksums", async || has_checksums(&db).await).await;
     let count = db.query_row("SELECT count(*) FROM large", [], |row| row.get::<_, u32>(0));

@@ -204,8 +204,8 @@ async fn random_actors_receive_events_in_order_and_skip_none() {
         Arbiter::new().handle(),
         Arbiter::new().handle(),
     ];
-    // Several runs share the time in which a restarted node waits.
-    let runs = stream::iter(seeds).for_each_concurrent(10, async |seed| {
+    // Several runs share the time in which a restarted node waits. They also share one thread, so too many would starve.
+    let runs = stream::iter(seeds).for_each_concurrent(4, async |seed| {
         let scenarios = async {
             run(seed, &arbiters).await;
             stops::stop_at_random(seed).await;

@@ -76,8 +76,11 @@ impl Record {
 
     /// Whether all numbers below `end` are finished.
     pub(super) fn has_finished(&self, end: u64) -> bool {
-        let history = self.get();
-        (0..end).all(|n| history.finished.contains(&n))
+        let mut is_finished = vec![false; end as usize];
+        for &number in self.get().finished.iter().filter(|number| **number < end) {
+            is_finished[number as usize] = true;
+        }
+        !is_finished.contains(&false)
     }
 
     pub(super) async fn wait_until_finished(&self, end: u64) {
