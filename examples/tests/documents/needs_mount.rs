@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use processes::{Node, command};
 use raft_actor::rocksdb;
@@ -18,6 +18,12 @@ fn start_on_own_disk<'a>(node: &'a mut Node, mib: u64, flags: &[&str]) -> &'a No
         .wrap(["unshare", "--mount", "sh", "-c", &script, &data])
         .start()
         .unwrap()
+}
+
+/// Returns the path at which this process sees the node's own disk.
+fn own_disk(node: &Node) -> PathBuf {
+    let pid = node.process().pid();
+    format!("/proc/{pid}/root{}", node.data.display()).into()
 }
 
 /// Changes the size of the node's own disk, so that `mib` MiB are free.
@@ -57,10 +63,22 @@ fn write_first_database(folder: &Path) {
     let mut large = vec![0; 32 << 20];
     raft_actor::testing::Rng::with_seed(1).fill(&mut large);
     existing.put("large", large).unwrap();
-    // Otherwise, RocksDB rewrites the file after a node's start, while a test takes the free space away.
-    let mut rewrite = rocksdb::CompactOptions::default();
-    rewrite.set_bottommost_level_compaction(rocksdb::BottommostLevelCompaction::Force);
-    existing.compact_range_opt(None::<&str>, None::<&str>, &rewrite);
+    existing.flush().unwrap();
+}
+
+/// Waits until RocksDB has rewritten the imported table. That takes another 32 MiB for a moment, at a time of RocksDB's
+/// choice, so a test must not measure or reduce the free space before.
+fn wait_for_rewrite(node: &Node) {
+    let is_rewritten = |state: &Path| {
+        let log = fs::read_to_string(state.join("db/LOG")).unwrap_or_default();
+        log.split_once("compaction_finished")
+            .is_some_and(|(_, later)| later.contains("table_file_deletion"))
+    };
+    let has_rewritten = || {
+        let states = fs::read_dir(own_disk(node).join("state")).unwrap();
+        states.flatten().any(|state| is_rewritten(&state.path()))
+    };
+    node.wait_until("a compaction", has_rewritten).unwrap();
 }
 
 const FIRST_STATE: [&str; 2] = ["--first-state=first", "--store=segments"];
@@ -72,6 +90,7 @@ fn a_snapshot_needs_little_more_than_the_database_and_the_node_warns_first() {
     write_first_database(&cluster.folder);
     let node = start_on_own_disk(&mut cluster[0], 1024, &FIRST_STATE);
     assert_eq!(put(node, "sky", "blue", None)["response"], 1);
+    wait_for_rewrite(node);
     let take_snapshot = || post(node, "node/snapshot", &json!({})).to_string();
 
     set_free_space(node, 5);
@@ -131,14 +150,10 @@ fn a_snapshot_that_cannot_fit_is_refused_until_there_is_space() {
     expect(node, "/v1/node", r#""warnings":[]"#);
 }
 
-fn reserve_path(node: &Node) -> String {
-    let pid = node.process().pid();
-    format!("/proc/{pid}/root{}/reserve", node.data.display())
-}
-
 #[track_caller]
 fn wait_for_reserve(node: &Node, mib: u64) {
-    let has_reserve = || fs::metadata(reserve_path(node)).is_ok_and(|it| it.len() >= mib << 20);
+    let has_reserve =
+        || fs::metadata(own_disk(node).join("reserve")).is_ok_and(|it| it.len() >= mib << 20);
     node.wait_until("its reserve", has_reserve).unwrap();
 }
 
@@ -173,6 +188,7 @@ fn the_reserve_gives_way_to_a_snapshot_and_returns() {
     ];
     let leader = start_on_own_disk(leader, 1024, &flags);
     assert_eq!(put(leader, "sky", "blue", None)["response"], 1);
+    wait_for_rewrite(leader);
     wait_for_reserve(leader, 128);
     set_free_space(leader, 10);
     let taken = post(leader, "node/snapshot", &json!({})).to_string();
@@ -183,7 +199,9 @@ fn the_reserve_gives_way_to_a_snapshot_and_returns() {
     let node = start_on_own_disk(node, 60, &flags[1..]);
     wait_for_reserve(node, 9);
     // The snapshot and its database take 64 MiB. A larger reserve lets the offer fit with less free space.
-    let reserve = fs::File::options().append(true).open(reserve_path(node));
+    let reserve = fs::File::options()
+        .append(true)
+        .open(own_disk(node).join("reserve"));
     reserve.unwrap().write_all(&vec![0; 19 << 20]).unwrap();
     set_free_space(node, 57);
     let sky = post(node, "queries", &json!({"Get": {"id": "sky"}}));
