@@ -110,7 +110,7 @@ demo test: setup
 	$(SUBMAKE) $@ STORE=$$store --old-file=rocksdb
 else
 demo: $(STORE_SETUP) ## run three nodes, and chat on the first one (FRESH=1: delete the earlier chat; PORT=7001: the first of three ports; STORE=segments: no RocksDB)
-	@$(DEMO_ENV) $(BUILD) --bin demo-chat $(AS_FOR_TESTS); export PROGRAMS=$(PROGRAMS) PORT=$(PORT); \
+	@$(DEMO_ENV) $(BUILD) --bin demo-chat $(AS_FOR_TESTS); export PROGRAMS=$(PROGRAMS) PORT="$(PORT)"; \
 	if [[ -t 0 && -t 1 ]]; then scripts/demo; else scripts/conversation; fi
 
 test: $(STORE_SETUP) ## run the unit and integration tests (STORE=segments: no RocksDB)
