@@ -96,7 +96,7 @@ impl Connect for Cluster {
 pub(crate) struct Http {
     pub(crate) address: String,
     headers: Vec<(String, String)>,
-    /// How long a request waits for the head of its response.
+    /// How long a request waits for the head of its response, and for the body.
     pub(crate) timeout: Duration,
 }
 
@@ -173,7 +173,8 @@ impl Http {
         body: impl Into<Bytes>,
     ) -> Answer {
         let (parts, body) = self.open_on(stream, method, path, body).await.into_parts();
-        let bytes = in_time(body.collect()).await.unwrap().to_bytes();
+        let body = tokio::time::timeout(self.timeout, body.collect()).await;
+        let bytes = body.expect("timed out").unwrap().to_bytes();
         let json = serde_json::from_slice(&bytes).unwrap_or_default();
         Answer {
             status: parts.status.as_u16(),
