@@ -99,9 +99,7 @@ async fn a_restart_applies_nothing_again_and_keeps_outcomes_and_timers() {
     let raft = start(&cluster, 1, &probe).await;
     let before = compact(&raft).await;
     raft.shutdown().await.unwrap();
-    let raft = Raft::start_with(cluster.config(1), Disk::new())
-        .await
-        .unwrap();
+    let raft = cluster.handle_with(1, Disk::new()).await;
     let session = raft.open_session(OpenSession::new()).await.unwrap();
     let first = session.reserve();
     let second = session.reserve();
@@ -120,9 +118,7 @@ async fn a_restart_applies_nothing_again_and_keeps_outcomes_and_timers() {
     raft.shutdown().await.unwrap();
 
     let probe = Probe::default();
-    let raft = Raft::start_with(cluster.config(1), probe.machine::<0>())
-        .await
-        .unwrap();
+    let raft = cluster.handle_with(1, probe.machine::<0>()).await;
     wait_until("the timer", async || sum(&raft).await == before + 1000).await;
     let session = raft.resume_session(session.id(), first);
     assert_eq!(
@@ -181,9 +177,7 @@ async fn the_log_and_the_records_are_compacted_without_a_snapshot() {
 async fn idle_sessions_do_not_enlarge_a_record() {
     let cluster = Cluster::in_folders(1);
     let probe = Probe::default();
-    let raft = Raft::start_with(cluster.config(1), probe.machine::<0>())
-        .await
-        .unwrap();
+    let raft = cluster.handle_with(1, probe.machine::<0>()).await;
     for _ in 0..9 {
         let opened = join_all((0..1000).map(|_| raft.addr().send(OpenSession::new()))).await;
         assert!(opened.iter().all(|session| matches!(session, Ok(Ok(_)))));
@@ -246,7 +240,7 @@ async fn a_wrong_database_is_rebuilt_or_refused() {
     compact(&raft).await;
     add_ones(&raft, 10).await;
     raft.shutdown().await.unwrap();
-    let raft = Raft::start_with(long.config(1), Disk::new()).await.unwrap();
+    let raft = long.handle_with(1, Disk::new()).await;
     add_ones(&raft, 200).await;
     raft.shutdown().await.unwrap();
     fs::copy(file(&compacted, 1), file(&long, 1)).unwrap();
@@ -384,11 +378,7 @@ async fn a_restart_does_not_hide_damage() {
 #[tokio::test]
 async fn the_library_notices_by_itself_that_all_files_are_gone() {
     let cluster = Cluster::in_folders(1);
-    let start = async || {
-        Raft::start_with(cluster.config(1), Disk::new())
-            .await
-            .unwrap()
-    };
+    let start = async || cluster.handle_with(1, Disk::new()).await;
     let raft = start().await;
     add_ones(&raft, 1).await;
     raft.shutdown().await.unwrap();
@@ -612,16 +602,12 @@ async fn a_first_state_reaches_the_nodes_that_join() {
 #[tokio::test]
 async fn a_version_switch_runs_once_and_an_older_program_keeps_the_database() {
     let cluster = Cluster::in_folders(1);
-    let raft = Raft::start_with(cluster.config(1), Disk::new())
-        .await
-        .unwrap();
+    let raft = cluster.handle_with(1, Disk::new()).await;
     add_ones(&raft, 1).await;
     raft.shutdown().await.unwrap();
 
     for _ in 0..2 {
-        let raft = Raft::start_with(cluster.config(1), OnDisk::<FileDb<2>>::new())
-            .await
-            .unwrap();
+        let raft = cluster.handle_with(1, OnDisk::<FileDb<2>>::new()).await;
         wait_until("the version switch", async || {
             raft.versions().await.unwrap().machine == 2
         })

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raft_actor::{ApplyError, EntryContext, NodeFailure, Raft, SimpleStateMachine, block_on};
+use raft_actor::{ApplyError, EntryContext, NodeFailure, SimpleStateMachine, block_on};
 use serde::{Deserialize, Serialize};
 use test_cluster::Cluster;
 
@@ -41,15 +41,15 @@ impl SimpleStateMachine for Counter {
 #[tokio::test]
 async fn a_fatal_error_stops_the_node_and_leaves_the_outcome_unknown() {
     let cluster = Cluster::in_folders(1);
-    let raft = Raft::start_with(
-        cluster.config(1),
-        Counter {
-            count: 0,
-            is_disk_full: true,
-        },
-    )
-    .await
-    .unwrap();
+    let raft = cluster
+        .handle_with(
+            1,
+            Counter {
+                count: 0,
+                is_disk_full: true,
+            },
+        )
+        .await;
     let error = raft.apply::<Counter>(&()).await.unwrap_err();
     assert!(!error.is_certainly_not_applied(), "{error}");
     let failure = raft.shutdown().await.unwrap_err();
@@ -57,9 +57,7 @@ async fn a_fatal_error_stops_the_node_and_leaves_the_outcome_unknown() {
         matches!(&failure, NodeFailure::StateMachine { message, .. } if message == "the disk is full"),
         "{failure}"
     );
-    let raft = Raft::start_with(cluster.config(1), Counter::default())
-        .await
-        .unwrap();
+    let raft = cluster.handle_with(1, Counter::default()).await;
     assert_eq!(raft.apply::<Counter>(&()).await.unwrap(), 2);
 }
 

@@ -108,7 +108,7 @@ async fn each_command_is_checked_once_after_the_timers_that_are_due() {
     let cluster = Cluster::in_folders(1);
     let machine = Bank::default();
     let checks = Arc::clone(&machine.checks);
-    let raft = Raft::start_with(cluster.config(1), machine).await.unwrap();
+    let raft = cluster.handle_with(1, machine).await;
     let bank = raft.of::<Bank>();
     for name in ["ann", "bob"] {
         bank.apply(&Command::Open(name.into())).await.unwrap();

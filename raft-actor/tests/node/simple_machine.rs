@@ -34,9 +34,7 @@ impl SimpleStateMachine for Rules {
 }
 
 async fn start(cluster: &Cluster) -> Raft {
-    Raft::start_with(cluster.config(1), Rules::default())
-        .await
-        .unwrap()
+    cluster.handle_with(1, Rules::default()).await
 }
 
 #[tokio::test]

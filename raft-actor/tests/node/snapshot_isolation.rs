@@ -90,7 +90,7 @@ impl<const IS_CLONED: bool> SimpleStateMachine for Probe<IS_CLONED> {
 }
 
 async fn start(cluster: &Cluster, machine: impl StateMachine) -> Raft {
-    Raft::start_with(cluster.config(1), machine).await.unwrap()
+    cluster.handle_with(1, machine).await
 }
 
 #[tokio::test]

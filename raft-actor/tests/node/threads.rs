@@ -207,9 +207,7 @@ async fn a_leader_blocked_by_its_disk_is_replaced() {
 async fn each_actor_thread_has_a_name_that_linux_shows_in_full() {
     let cluster = Cluster::in_folders(1);
     let machine = RecordingMachine(CommandThreads::default());
-    let raft = raft_actor::Raft::start_with(cluster.config(1), machine)
-        .await
-        .unwrap();
+    let raft = cluster.handle_with(1, machine).await;
     raft.apply::<RecordingMachine>(&"a".to_owned())
         .await
         .unwrap();

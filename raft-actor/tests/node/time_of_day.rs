@@ -59,11 +59,7 @@ async fn apply_and_check(raft: &Raft, count: usize) -> Vec<Option<u64>> {
 #[tokio::test]
 async fn the_time_is_right_after_an_outage_and_the_same_in_replays() {
     let cluster = Cluster::in_folders(1);
-    let start = async || {
-        Raft::start_with(cluster.config(1), Times::default())
-            .await
-            .unwrap()
-    };
+    let start = async || cluster.handle_with(1, Times::default()).await;
     let mut raft = start().await;
     let mut seen = apply_and_check(&raft, 2).await;
 

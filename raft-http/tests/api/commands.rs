@@ -364,7 +364,7 @@ async fn a_server_answers_before_its_node_and_ends_with_it() {
         http.get(path).await.problem(503, "starting", "none");
     }
     let nodes = Cluster::in_folders(1);
-    let raft = Raft::start(nodes.config(1)).await.unwrap();
+    let raft = nodes.handle(1).await;
     let api = Api::new().routes(
         Right::Read,
         Router::new().route("/own", get(async || "own")),

@@ -267,7 +267,7 @@ fn a_cursor_keeps_its_saved_position_after_system_stop() {
 /// Restarts the node, proposes the command "next", and returns the first command after the cursor "reporter".
 fn first_unhandled_command(cluster: &Cluster) -> bytes::Bytes {
     block_on(async {
-        let raft = Raft::start(cluster.config(1)).await.unwrap();
+        let raft = cluster.handle(1).await;
         raft.propose("next").await.unwrap();
 
         let cursor = Position::Cursor("reporter".into());
