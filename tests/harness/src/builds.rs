@@ -46,7 +46,7 @@ pub(crate) struct Builds {
 impl Builds {
     /// `released_dir` is the folder that `scripts/released` prints. Fails if a program is missing there.
     pub(crate) fn new(released_dir: &Path) -> Result<Self> {
-        for name in ["demo-chat", "documents", "harness", "locks", "raftctl"] {
+        for name in ["demo-chat", "documents", "harness", "raftctl"] {
             let program = released_dir.join(name);
             ensure!(
                 program.is_file(),

@@ -38,7 +38,7 @@ fn add_rows(replicas: &Replicas, slot: &Slot, count: u64, bytes: u64) -> Result<
     Ok(())
 }
 
-fn has_checksums(slot: &Slot) -> bool {
+pub(crate) fn has_checksums(slot: &Slot) -> bool {
     database_file(slot).is_ok_and(|file| file.with_file_name("db-checksums").exists())
 }
 

@@ -10,7 +10,7 @@
 //! - [`conversion`]: SQLite's pages get checksums, with a fault at each step, and under load.
 //! - [`tables`]: compares the application's tables at the end of each scenario.
 
-mod conversion;
+pub(crate) mod conversion;
 mod edited;
 mod faults;
 mod full_disk;

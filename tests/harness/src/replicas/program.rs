@@ -68,6 +68,9 @@ pub struct ReplicaArgs {
     /// Delays the cluster's version switch until it is [allowed](Request::AllowUpgrade), so that a rollback is possible.
     #[arg(long)]
     pub no_automatic_upgrade: bool,
+    /// The library version at which a new cluster stays without automatic upgrades.
+    #[arg(long, default_value_t = 0)]
+    pub first_library_version: u32,
     /// Refuses all joins.
     #[arg(long)]
     pub no_joins: bool,
@@ -226,8 +229,7 @@ fn build_config(arguments: &ReplicaArgs) -> Result<Config> {
         .label("program", "replica")
         .learner(arguments.learner)
         .accept_joins(!arguments.no_joins)
-        // Without automatic upgrades, a new cluster stays at library version 0.
-        .as_first_release()
+        .at_library_version(arguments.first_library_version)
         .automatic_upgrade(!arguments.no_automatic_upgrade)
         .at_step(kill_self_if_at_step)
         .data_dir(&arguments.data)

@@ -1,11 +1,12 @@
 //! A cluster is upgraded to a program whose fingerprint has other parts, as after the removal of a field. While the
-//! cluster is mixed, the nodes of both builds must report the difference. The first upgraded node stops serving until the
-//! second has joined it. No other node may, although the replicas are compared three times after each upgraded node.
+//! cluster is mixed, the nodes of both builds must report the difference. The node in the minority stops serving: first
+//! the upgraded one, and then the last released one. No node may be outvoted, although the replicas are compared three times
+//! after each upgraded node.
 
 use anyhow::{Result, ensure};
 
 use super::Setup;
-use super::versions::StartVersion;
+use super::versions::RELEASED_VERSION;
 use crate::builds::Build;
 use crate::database::tables::{database_file, sqlite3};
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
@@ -16,7 +17,7 @@ use crate::report::Report;
 
 pub(super) fn run(setup: &Setup<'_>, report: &Report) -> Result<()> {
     let replicas = Replicas::new(&setup.dir, &["--database", "sqlite"])?;
-    let slots = setup.start_three_voters(&replicas, StartVersion::Newest)?;
+    let slots = setup.start_three_voters(&replicas, RELEASED_VERSION)?;
     let unused = Request::Migrate(vec!["CREATE TABLE unused (writes)".to_owned()]);
     replicas.retry_request(&slots[0], &unused)?;
     replicas.wait_all_applied(WAIT_TIMEOUT)?;
@@ -39,13 +40,14 @@ pub(super) fn run(setup: &Setup<'_>, report: &Report) -> Result<()> {
                 (*slot.link.metrics().ok()?.get("raft_replicas_differ")? == differs).then_some(())
             })?;
 
-            // The released build serves even in the minority.
-            let is_in_minority = upgraded == 1 && number == 1;
+            let is_in_minority = matches!((upgraded, number), (1, 1) | (2, 3));
             expect_service(&replicas, slot, !is_in_minority)?;
         }
     }
 
-    report.print_progress("both builds reported the difference, and only the first upgraded node stopped serving for a while");
+    report.print_progress(
+        "both builds reported the difference, and only the node in the minority stopped serving",
+    );
     Ok(())
 }
 

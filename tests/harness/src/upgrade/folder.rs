@@ -11,7 +11,6 @@ use raft_storage::StoreKind::{self, RocksDb, Segments};
 use raft_storage::offline;
 
 use super::state::RecordedProposal;
-use super::versions::StartVersion;
 use super::{Setup, versions};
 use crate::builds::Build;
 use crate::replicas::client::{Session, propose};
@@ -36,13 +35,13 @@ const OPEN_SEQUENCE: [(Build, Option<StoreKind>); 7] = [
 const ARGS: [&str; 2] = ["--margin=10", "--election-timeout-ms=500"];
 
 pub(super) fn run(setup: &Setup<'_>, report: &Report) -> Result<()> {
-    versions::test_each(|version| test_folder(setup, version))?;
+    versions::test_each(setup, |version| test_folder(setup, version))?;
     report.print_progress("the answers and the state are the same after each change of the build");
     Ok(())
 }
 
 /// Opens a node's folder with each build in turn, and checks its state and its answers.
-fn test_folder(setup: &Setup<'_>, version: StartVersion) -> Result<()> {
+fn test_folder(setup: &Setup<'_>, version: u32) -> Result<()> {
     let replicas = Replicas::new(&setup.dir.join(format!("version-{version}")), &ARGS)?;
     let slot = setup.start_first_node(&replicas, version)?;
     let session = Session::open(&replicas.clients(), WAIT_TIMEOUT)?;
@@ -50,7 +49,7 @@ fn test_folder(setup: &Setup<'_>, version: StartVersion) -> Result<()> {
     let marks = setup.full_or_quick(200, 40);
     let recorded = write_state(&slot, &session, marks)?;
     let state = read_state_summary(&slot, marks)?;
-    versions::expect_in_use(&slot, version.number())?;
+    versions::expect_in_use(&slot, version)?;
 
     let expect_unchanged = |library_version| {
         for proposal in &recorded {
@@ -67,12 +66,17 @@ fn test_folder(setup: &Setup<'_>, version: StartVersion) -> Result<()> {
             convert_folder(&slot.data_dir, store)?;
         }
         setup.start(&replicas, &slot, build)?;
-        expect_unchanged(version.number()).with_context(|| format!("the {build} build"))?;
+        expect_unchanged(version).with_context(|| format!("the {build} build"))?;
     }
 
-    if version.number() < current_library_version() {
+    if version < current_library_version() {
         versions::switch(&replicas)?;
-        versions::roll_back_after_switch(setup, &replicas, &slot)?;
+        if versions::can_roll_back_after_switch() {
+            slot.kill()?;
+            setup.start(&replicas, &slot, Build::Released)?;
+        } else {
+            versions::expect_refused_rollback(setup, &replicas, &slot)?;
+        }
         expect_unchanged(current_library_version()).context("after the switch")?;
     }
     Ok(())

@@ -3,15 +3,13 @@
 //! - [`chat`]: three demo-chat nodes. Every acknowledged message is delivered on every node, in one order and once.
 //! - [`state`]: three replicas with a state machine, snapshots, client sessions, and nodes that join and leave.
 //! - [`folder`]: a single node, whose folder is the only copy of its data.
-//! - [`difference`]: both builds notice that their states differ, and all nodes stay in service.
-//! - [`converted`]: a state machine in its released form and in its current one refuses the same commands.
+//! - [`difference`]: both builds notice that their states differ, and only the node in the minority stops serving.
 //! - [`query_released_server`]: the current HTTP client sends concurrent queries to the released `documents`.
 //! - [`nodes`] starts the replicas of either build, and [`versions`] checks and switches their library version.
 //!
 //! `scripts/released` builds the released programs.
 
 mod chat;
-mod converted;
 mod difference;
 mod folder;
 mod nodes;
@@ -43,8 +41,6 @@ pub(crate) enum Scenario {
     Folder,
     /// The upgraded nodes have a different state.
     Difference,
-    /// The example `locks` runs beside its form for the current traits.
-    Converted,
     /// The current HTTP client queries a released server.
     Queries,
 }
@@ -87,7 +83,6 @@ pub(crate) fn run_upgrade_tests(
                 Scenario::Rocksdb => state::run(&setup, report, random, Some(Database::Rocksdb)),
                 Scenario::Folder => folder::run(&setup, report),
                 Scenario::Difference => difference::run(&setup, report),
-                Scenario::Converted => converted::run(&setup, report),
                 Scenario::Queries => query_released_server(report, &builds.released("documents")),
             }
         })

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use test_support::wait_for;
 
 use super::Setup;
-use super::versions::StartVersion;
+use super::versions::{self, RELEASED_VERSION};
 use crate::builds::Build;
 use crate::chat::cluster::Cluster;
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
@@ -26,17 +26,13 @@ impl Setup<'_> {
     }
 
     /// Creates a cluster of one released node, which uses `version`.
-    pub(super) fn start_first_node(
-        &self,
-        replicas: &Replicas,
-        version: StartVersion,
-    ) -> Result<Arc<Slot>> {
+    pub(super) fn start_first_node(&self, replicas: &Replicas, version: u32) -> Result<Arc<Slot>> {
         let slot = replicas.add(&["--lead"])?;
         match version {
             // The replica uses `Config::as_first_release`.
-            StartVersion::Initial => {}
-            StartVersion::WithoutAutomaticUpgrade => self.create_folder(replicas, &slot, "off")?,
-            StartVersion::Newest => self.create_folder(replicas, &slot, "on")?,
+            0 => {}
+            RELEASED_VERSION => self.create_folder(replicas, &slot)?,
+            _ => create_older_folder(replicas, &slot, version)?,
         }
 
         self.start(replicas, &slot, Build::Released)?;
@@ -47,7 +43,7 @@ impl Setup<'_> {
     pub(super) fn start_three_voters(
         &self,
         replicas: &Replicas,
-        version: StartVersion,
+        version: u32,
     ) -> Result<[Arc<Slot>; 3]> {
         let slots = [
             self.start_first_node(replicas, version)?,
@@ -69,12 +65,7 @@ impl Setup<'_> {
 
     /// Lets the released demo-chat create a cluster without commands in the folder of `slot`. Unlike the released
     /// replica, that program selects its first version as a user's program does.
-    fn create_folder(
-        &self,
-        replicas: &Replicas,
-        slot: &Slot,
-        automatic_upgrade: &str,
-    ) -> Result<()> {
+    fn create_folder(&self, replicas: &Replicas, slot: &Slot) -> Result<()> {
         let demo_chat = self.builds.demo_chat(Build::Released);
         let log_dir = replicas.folder.join("creation");
         let mut cluster = Cluster::new(&demo_chat, &log_dir, &[slot.address.port()])?;
@@ -83,7 +74,6 @@ impl Setup<'_> {
         args.peers.clear();
         args.address_and_join_list = Some((slot.address.to_string(), None));
         args.data_folder.clone_from(&slot.data_dir);
-        args.extra_args = vec![format!("--automatic-upgrade={automatic_upgrade}")];
 
         cluster.start_all()?;
         let node = cluster.node(1)?;
@@ -95,4 +85,16 @@ impl Setup<'_> {
 
         cluster.stop(1).map(drop)
     }
+}
+
+/// Lets the current replica create a cluster without commands at the library version `version`, as an earlier release
+/// did. No released program can select such a version.
+fn create_older_folder(replicas: &Replicas, slot: &Slot, version: u32) -> Result<()> {
+    let first_version = format!("--first-library-version={version}");
+    replicas.start(slot, &["--no-automatic-upgrade", &first_version])?;
+    replicas.wait_running(slot)?;
+    replicas.wait_until(&format!("{slot} to use version {version}"), || {
+        versions::expect_in_use(slot, version).ok()
+    })?;
+    slot.kill()
 }

@@ -5,7 +5,8 @@
 //!   the state passes between the builds as a snapshot, in both directions.
 //! - In each mixed cluster, a node of each build leads for a while. A new node of the other build joins and leaves.
 //! - After each change, a client retries a proposal from before the first change and must get the same response.
-//! - The cluster keeps its library version until the switch.
+//! - The cluster keeps its library version until the switch. SQLite databases have checksums only from version 4 on.
+//! - If both builds support the current version, the cluster switches while it is mixed.
 //! - The leader compares the databases every second, and no node may report a difference.
 
 use std::sync::Arc;
@@ -15,9 +16,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use raft_actor::current_library_version;
 
-use super::versions::StartVersion;
 use super::{Setup, versions};
 use crate::builds::Build;
+use crate::database::conversion::has_checksums;
 use crate::random::Random;
 use crate::replicas::client::{ReservedSequence, Session, propose};
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
@@ -41,6 +42,8 @@ const FREQUENT_CHECKPOINT_ARGS: [&str; 3] = [
 const COMPARISON_ARGS: [&str; 2] = ["--compare-every-ms=1000", "--log"];
 /// Creates enough data that a snapshot is sent in several chunks.
 const FILL_COMMAND: Command = Command::Fill { chunks: 3, seed: 7 };
+/// The library version from which SQLite databases have checksums.
+const CHECKSUMS_VERSION: u32 = 4;
 const SNAPSHOTS_RECEIVED_METRIC: &str = "raft_snapshots_total{event=\"received\"}";
 
 /// Runs the upgrades with the state in `database`, or in memory.
@@ -51,8 +54,8 @@ pub(super) fn run(
     database: Option<Database>,
 ) -> Result<()> {
     let seed = random.next_u64();
-    let results = versions::test_each(|version| {
-        let random = Random::new(seed ^ u64::from(version.number()));
+    let results = versions::test_each(setup, |version| {
+        let random = Random::new(seed ^ u64::from(version));
         test_upgrade(setup, database, version, random)
     })?;
 
@@ -72,7 +75,7 @@ pub(super) fn run(
 fn test_upgrade(
     setup: &Setup<'_>,
     database: Option<Database>,
-    version: StartVersion,
+    version: u32,
     mut random: Random,
 ) -> Result<ExactlyOnceStats> {
     let mut args = COMPARISON_ARGS.to_vec();
@@ -92,8 +95,8 @@ fn test_upgrade(
             setup,
             replicas: &replicas,
             timeline,
-            has_fingerprints: database.is_some(),
-            library_version: version.number(),
+            database,
+            library_version: version,
             nodes: slots.map(|slot| (slot, Build::Released)),
             first_proposals: Vec::new(),
         };
@@ -105,8 +108,8 @@ fn test_upgrade(
         let checks = setup.full_or_quick(Checks::All, Checks::RestartsOnly);
         upgrade.change_all_builds(Build::Current, checks, random)?;
 
-        if version.number() < current_library_version() {
-            upgrade.switch_version()?;
+        if version < current_library_version() {
+            upgrade.switch_version(random)?;
         }
         upgrade.check_all_nodes()
     })?;
@@ -165,7 +168,7 @@ struct RollingUpgrade<'a> {
     setup: &'a Setup<'a>,
     replicas: &'a Replicas,
     timeline: &'a Timeline,
-    has_fingerprints: bool,
+    database: Option<Database>,
     /// The library version that the cluster must be using.
     library_version: u32,
     nodes: [(Arc<Slot>, Build); 3],
@@ -197,6 +200,25 @@ impl<'a> RollingUpgrade<'a> {
             proposal.retry_and_compare(slot)?;
         }
         versions::expect_in_use(slot, self.library_version)
+    }
+
+    /// Waits until the SQLite databases have the format of the library version in use.
+    fn check_database_formats(&self) -> Result<()> {
+        if self.database != Some(Database::Sqlite) {
+            return Ok(());
+        }
+
+        let needs_checksums = self.library_version >= CHECKSUMS_VERSION;
+        for (slot, _) in &self.nodes {
+            let what = format!(
+                "{slot} to have the format of version {}",
+                self.library_version
+            );
+            self.replicas.wait_until(&what, || {
+                (has_checksums(slot) == needs_checksums).then_some(())
+            })?;
+        }
+        Ok(())
     }
 
     fn check_all_nodes(&self) -> Result<()> {
@@ -247,22 +269,35 @@ impl<'a> RollingUpgrade<'a> {
     /// Waits for further responses to the clients, and for a comparison that finds the databases equal.
     fn wait_for_progress(&self) -> Result<()> {
         let wanted = self.timeline.response_count() + self.setup.full_or_quick(500, 50);
-        if self.has_fingerprints {
+        if self.database.is_some() {
             comparisons::wait_for_next(self.replicas, EQUAL)?;
         }
         self.timeline.wait_for_responses(self.replicas, wanted)
     }
 
-    /// Switches the upgraded cluster to the current library version, and then rolls its leader back for a while.
-    fn switch_version(&mut self) -> Result<()> {
+    /// Switches the upgraded cluster to the current library version, and then tries to roll a node back.
+    fn switch_version(&mut self, random: &mut Random) -> Result<()> {
         self.timeline.start_phase("switch");
+        if versions::can_roll_back_after_switch() {
+            self.change_node_build(0, Build::Released, false, random)?;
+        }
         self.check_all_nodes()?;
+        self.check_database_formats()?;
+
         versions::switch(self.replicas)?;
         self.library_version = current_library_version();
+        self.check_database_formats()?;
         self.wait_for_progress()?;
 
-        let leader = self.replicas.wait_leader()?;
-        versions::roll_back_after_switch(self.setup, self.replicas, &leader)
+        if versions::can_roll_back_after_switch() {
+            // Each build opens a folder in which the other one has switched.
+            self.change_node_build(0, Build::Current, false, random)?;
+            self.change_node_build(1, Build::Released, false, random)?;
+            self.wait_for_progress()
+        } else {
+            let leader = self.replicas.wait_leader()?;
+            versions::expect_refused_rollback(self.setup, self.replicas, &leader)
+        }
     }
 
     /// Kills or stops a node, and restarts it on the same folder with the build `to`.

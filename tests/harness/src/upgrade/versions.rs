@@ -1,6 +1,6 @@
 //! The library versions that a released cluster can use, and the switch to the current one.
 
-use std::{fmt, panic, thread};
+use std::{panic, thread};
 
 use anyhow::{Context as _, Result, ensure};
 use raft_actor::current_library_version;
@@ -11,43 +11,30 @@ use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::protocol::Request;
 use crate::replicas::slot::Slot;
 
-/// The library version that a released cluster uses before its upgrade.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum StartVersion {
-    /// The version of a cluster that has never switched.
-    Initial,
-    /// The version of a cluster that the release has created with automatic upgrades off.
-    WithoutAutomaticUpgrade,
-    /// The newest version that the released commit supports.
-    Newest,
+/// The newest library version that the released commit supports.
+pub(super) const RELEASED_VERSION: u32 = 4;
+
+/// Whether the released build can still run on a folder after the [`switch`].
+pub(super) fn can_roll_back_after_switch() -> bool {
+    current_library_version() == RELEASED_VERSION
 }
 
-impl StartVersion {
-    const ALL: [Self; 3] = [Self::Initial, Self::WithoutAutomaticUpgrade, Self::Newest];
-
-    pub(super) fn number(self) -> u32 {
-        match self {
-            Self::Initial => 0,
-            Self::WithoutAutomaticUpgrade => 2,
-            Self::Newest => 3,
-        }
-    }
-}
-
-impl fmt::Display for StartVersion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.number().fmt(f)
-    }
-}
-
-/// Runs `test` for each version, and returns the results. The tests run at the same time, because they mostly wait.
+/// Runs `test` for the library versions at which a released cluster can be, and returns the results. The tests run at the
+/// same time, because they mostly wait.
 pub(super) fn test_each<T: Send>(
-    test: impl Fn(StartVersion) -> Result<T> + Sync,
-) -> Result<Vec<(StartVersion, T)>> {
+    setup: &Setup<'_>,
+    test: impl Fn(u32) -> Result<T> + Sync,
+) -> Result<Vec<(u32, T)>> {
+    // Version 3 is the last one whose SQLite databases have no checksums.
+    let versions: &[u32] =
+        setup.full_or_quick(&[0, 1, 2, 3, RELEASED_VERSION], &[0, 3, RELEASED_VERSION]);
+
     let test = &test;
     thread::scope(|scope| {
-        let threads =
-            StartVersion::ALL.map(|version| (version, scope.spawn(move || test(version))));
+        let threads: Vec<_> = versions
+            .iter()
+            .map(|&version| (version, scope.spawn(move || test(version))))
+            .collect();
 
         let mut results = Vec::new();
         for (version, thread) in threads {
@@ -87,9 +74,9 @@ pub(super) fn switch(replicas: &Replicas) -> Result<()> {
     Ok(())
 }
 
-/// Restarts the node in `slot` with the released build after the [`switch`], and then upgrades it again. The released
-/// build must refuse the folder, because it would write SQLite's pages without their checksums.
-pub(super) fn roll_back_after_switch(
+/// Restarts the node in `slot` with the released build after a [`switch`] to a version that this build lacks, and then
+/// upgrades it again. The released build must refuse the folder.
+pub(super) fn expect_refused_rollback(
     setup: &Setup<'_>,
     replicas: &Replicas,
     slot: &Slot,
