@@ -1,4 +1,4 @@
-//! Nodes that are too old to run beside this release, because they lack one of the required features.
+//! Nodes that are too old to run beside this release, because they do not support library version 4.
 
 use std::sync::Arc;
 
@@ -20,9 +20,9 @@ use crate::support::{
 };
 
 const ADVICE: &str =
-    "upgrade the old node to commit 97a404b0 first, or stop all nodes and then upgrade them";
+    "upgrade the cluster one release at a time, or stop all nodes and then upgrade them";
 
-/// One of the nodes 1 to 3. It lacks the newest of the required features, and understands no inquiry.
+/// One of the nodes 1 to 3. It has the required features, but only library version 3, and understands no inquiry.
 struct OldNode {
     local: LocalNode,
     receiver: Addr<Receiver>,
@@ -47,7 +47,8 @@ impl OldNode {
         );
 
         let mut abilities = Abilities::default();
-        abilities.features = Abilities::REQUIRED & !Abilities::LEARNS_FORMATION;
+        abilities.features = Abilities::REQUIRED;
+        abilities.library_version = 3;
         local.set_abilities(abilities);
 
         let receiver = Receiver.start();

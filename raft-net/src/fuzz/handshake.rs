@@ -226,6 +226,7 @@ impl Node {
         assert!(side == Side::Accepted || side == Side::Dialled(from));
         assert!(theirs.version_min <= MAX_VERSION && theirs.version_max >= MIN_VERSION);
         assert!(theirs.extra.abilities.has(Abilities::REQUIRED));
+        assert!(theirs.extra.abilities.library_version >= Abilities::MIN_LIBRARY_VERSION);
         let known = self.members.get(&from).and_then(|its| its.incarnation);
         assert!(known.is_none_or(|known| known == theirs.incarnation));
         if let Some(theirs) = theirs.cluster
@@ -351,14 +352,17 @@ fn handshake_info(choices: &mut FuzzInput<'_>) -> Option<HandshakeInfo> {
         extra: Extra {
             nonce: run >> 1,
             abilities: Abilities {
-                // Most handshakes have the required features, so that they reach the later checks.
+                // Most handshakes have the required abilities, so that they reach the later checks.
                 features: match listed {
                     192..200 => run & from,
                     _ => run & from | Abilities::REQUIRED,
                 },
                 machine_version: listed.into(),
                 max_command_bytes: run & 0xff_ffff,
-                library_version: flags.into(),
+                library_version: match listed {
+                    184..192 => flags.into(),
+                    _ => u32::from(flags) + Abilities::MIN_LIBRARY_VERSION,
+                },
                 cluster_name_hash: listed.into(),
                 ..Abilities::default()
             },

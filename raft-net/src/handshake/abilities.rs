@@ -19,7 +19,8 @@ pub struct Abilities {
     pub machine_version: u32,
     /// The longest command, in bytes, that the node accepts from a client or in an entry of the log.
     pub max_command_bytes: u64,
-    /// The highest version of the library's rules for replicated data that the node supports.
+    /// The highest version of the library's rules for replicated data that the node supports. It must be at least
+    /// [`MIN_LIBRARY_VERSION`](Self::MIN_LIBRARY_VERSION).
     pub library_version: u32,
     /// The CRC-32C of the cluster name in the node's settings, or 0 if no name is set.
     pub cluster_name_hash: u32,
@@ -63,8 +64,8 @@ impl Abilities {
     pub const LEARNS_FORMATION: u64 = 1 << 6;
 
     /// The features that every node has. A handshake that lacks one of them is refused with
-    /// [`Refusal::PROGRAM_TOO_OLD`](crate::Refusal::PROGRAM_TOO_OLD). Nodes must still announce them, because 97a404b0
-    /// uses a feature only with the peers that do.
+    /// [`Refusal::PROGRAM_TOO_OLD`](crate::Refusal::PROGRAM_TOO_OLD). Nodes must still announce them, because their peers
+    /// make the same check.
     pub const REQUIRED: u64 = Self::VERSION_SWITCH
         | Self::PROGRESS_REPORTS
         | Self::ORDERED_FORWARDING
@@ -73,10 +74,15 @@ impl Abilities {
         | Self::KEEPS_DISPUTED_STATE
         | Self::LEARNS_FORMATION;
 
-    /// Returns the abilities of a node that has only the required features.
+    /// The lowest [`library_version`](Self::library_version) that passes a handshake. It identifies the oldest release
+    /// that can run beside this one. The version that the cluster uses can be lower.
+    pub const MIN_LIBRARY_VERSION: u32 = 4;
+
+    /// Returns the least abilities that pass a handshake.
     pub(crate) fn required() -> Self {
         Self {
             features: Self::REQUIRED,
+            library_version: Self::MIN_LIBRARY_VERSION,
             ..Self::default()
         }
     }

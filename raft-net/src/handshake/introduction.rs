@@ -129,9 +129,12 @@ impl Field for Extra {
 }
 
 impl HandshakeInfo {
-    /// Checks that the sender has the features that every node must have.
-    pub(crate) fn check_features(&self) -> Result<(), Refusal> {
-        if !self.extra.abilities.has(Abilities::REQUIRED) {
+    /// Checks that the sender's release is new enough to run beside this one.
+    pub(crate) fn check_release(&self) -> Result<(), Refusal> {
+        let abilities = &self.extra.abilities;
+        if !abilities.has(Abilities::REQUIRED)
+            || abilities.library_version < Abilities::MIN_LIBRARY_VERSION
+        {
             return Err(Refusal::program_too_old(self.from));
         }
         Ok(())

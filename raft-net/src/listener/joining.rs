@@ -176,7 +176,7 @@ impl JoiningNode {
             remote,
         });
 
-        theirs.check_features().map_err(HandshakeError::Refused)?;
+        theirs.check_release().map_err(HandshakeError::Refused)?;
         Err(HandshakeError::Refused(Refusal::Joining))
     }
 

@@ -235,7 +235,7 @@ impl LocalNode {
 
     /// Sets what this node supports, which it sends to its peers in the handshake. Call this before the first
     /// connection, because established connections do not send it again. Until then, the node announces only the
-    /// [required features](Abilities::REQUIRED).
+    /// [required features](Abilities::REQUIRED) and the [lowest library version](Abilities::MIN_LIBRARY_VERSION).
     pub fn set_abilities(&self, abilities: Abilities) {
         self.state().abilities = abilities;
     }

@@ -183,7 +183,7 @@ impl LocalNode {
         }
 
         // This comes last, because an upgrade does not help if the connection has reached the wrong node.
-        theirs.check_features()
+        theirs.check_release()
     }
 
     /// Checks that each node has the data folder that the other one expects.

@@ -22,8 +22,8 @@ const REJOIN_ADVICE: &str = "keep this folder, check that `raftctl status` shows
      `join` again from the same address with an empty folder. Without such a majority, see `raftctl recover --help`";
 
 /// Advice for an operator whose node is too old to run beside this release.
-pub(crate) const UPGRADE_ADVICE: &str =
-    "upgrade the old node to commit 97a404b0 first, or stop all nodes and then upgrade them";
+pub(crate) const UPGRADE_ADVICE: &str = "upgrade the cluster one release at a time, or stop all nodes and then upgrade \
+     them, as docs/older-releases.md describes";
 
 /// Why a node refuses a connection or a request from another node. Both nodes know the reason, and the error message
 /// says what to do about it.
@@ -348,8 +348,8 @@ impl fmt::Display for IdList<'_> {
 
 impl Refusal {
     /// The [number](Self::number) in [`Other`](Self::Other) when a node lacks one of the
-    /// [required features](crate::Abilities::REQUIRED). This refusal has no variant of its own, because the refused node
-    /// would not know it, and can only show the text.
+    /// [required features](crate::Abilities::REQUIRED), or the [lowest library version](crate::Abilities::MIN_LIBRARY_VERSION).
+    /// This refusal has no variant of its own, because the refused node would not know it, and can only show the text.
     pub const PROGRAM_TOO_OLD: u8 = 31;
 
     pub(crate) fn program_too_old(node: NodeId) -> Self {

@@ -293,17 +293,24 @@ async fn fake_node(answer: Vec<u8>, closes: bool) -> SocketAddr {
 }
 
 #[actix_rt::test]
-async fn servers_without_inquiry_support_are_detected() {
-    let refusal = Refusal::Malformed {
+async fn the_refusals_of_old_releases_are_detected() {
+    let unknown_frame = Refusal::Malformed {
         what: "unknown kind of frame 7".into(),
     };
-    let frame = refusal.encode(&test_limits()).unwrap();
-    let address = fake_node(frame.as_bytes().to_vec(), true).await;
-    let answer = wait_for_answer(spawn_inquiry(address, vec![], None)).await;
-    assert!(
-        matches!(&answer, Err(InquiryError::NotUnderstood { address: at }) if *at == address.to_string()),
-        "{answer:?}"
-    );
+    let unknown_to_this_node = Refusal::Other {
+        number: Refusal::PROGRAM_TOO_OLD,
+        text: "the cluster uses features that this node's program does not have".into(),
+    };
+
+    for refusal in [unknown_frame, unknown_to_this_node] {
+        let frame = refusal.encode(&test_limits()).unwrap();
+        let address = fake_node(frame.as_bytes().to_vec(), true).await;
+        let answer = wait_for_answer(spawn_inquiry(address, vec![], None)).await;
+        assert!(
+            matches!(&answer, Err(InquiryError::NotUnderstood { address: at }) if *at == address.to_string()),
+            "{answer:?}"
+        );
+    }
 }
 
 #[actix_rt::test]

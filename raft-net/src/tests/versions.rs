@@ -17,7 +17,7 @@ const TEST_ABILITIES: Abilities = Abilities {
     features: Abilities::REQUIRED | 1 << 63,
     machine_version: 7,
     max_command_bytes: 4 << 20,
-    library_version: 2,
+    library_version: 6,
     cluster_name_hash: 9,
     variants: [5; 32],
 };
@@ -138,7 +138,7 @@ async fn a_node_of_a_later_version_is_accepted() {
     );
 }
 
-/// The numbers are those of 97a404b0, which would stop using a feature that a node no longer announces.
+/// The last release refuses a node that no longer announces one of them.
 #[test]
 fn a_node_announces_the_first_protocol_version_and_the_first_seven_features() {
     let hello = local_node(NODE_1).handshake_info(NODE_2);

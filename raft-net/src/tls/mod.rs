@@ -261,7 +261,7 @@ impl Tls {
         };
 
         match refusal {
-            // An older release does not recognise a secret.
+            // A node recognises a secret only if the whole first message of the TLS handshake has arrived.
             Some(Refusal::NoTls | Refusal::SecretMissing) if !self.has_certificates() => {
                 HandshakeError::Refused(Refusal::SecretMissing)
             }

@@ -1,4 +1,4 @@
-//! Peers that lack one of the required features.
+//! Peers that lack one of the required features, or the lowest library version.
 
 use test_support::asynchronous::in_time;
 use tokio::net::TcpListener;
@@ -14,17 +14,25 @@ use crate::{Abilities, Listener};
 
 const PURPOSES: [Purpose; 3] = [Purpose::Main, Purpose::Urgent, Purpose::Snapshot];
 
-/// Returns one node for each missing bit, and one that sends no abilities at all.
+/// Returns one node for each missing bit, one for each library version below 4, and one that sends no abilities at all.
 fn old_nodes(id: NodeId) -> impl Iterator<Item = LocalNode> {
-    let lacking_one = (0..=6).map(|bit| !(1 << bit));
-    lacking_one.chain([0]).map(move |features| {
-        let local = local_node(id);
-        local.set_abilities(Abilities {
-            features,
-            ..Abilities::default()
-        });
-        local
-    })
+    let lacking_a_feature = (0..=6).map(|bit| Abilities {
+        features: !(1 << bit),
+        ..Abilities::required()
+    });
+    let with_an_old_version = (0..4).map(|library_version| Abilities {
+        library_version,
+        ..Abilities::required()
+    });
+
+    lacking_a_feature
+        .chain(with_an_old_version)
+        .chain([Abilities::default()])
+        .map(move |abilities| {
+            let local = local_node(id);
+            local.set_abilities(abilities);
+            local
+        })
 }
 
 #[track_caller]
@@ -34,7 +42,7 @@ fn assert_too_old(refusal: &Refusal, node: NodeId) {
     let text = refusal.to_string();
     assert!(text.starts_with(&format!("node {node} runs")), "{text}");
     assert!(
-        text.contains("to commit 97a404b0 first, or stop all nodes"),
+        text.contains("one release at a time, or stop all nodes"),
         "{text}"
     );
 }
