@@ -91,7 +91,7 @@ pub struct MemberReport {
     /// How the member is and what to do, in words. It follows from the other fields, and from what the member reports.
     pub condition: MemberCondition,
     /// The member's warnings, the most urgent one first. They are `None` if they are unknown: the member has not answered
-    /// in the last two seconds, or its release does not report them.
+    /// in the last two seconds.
     pub warnings: Option<Vec<MemberWarning>>,
     /// Why the member is not healthy, or `None` if it is.
     pub unhealthy: Option<UnhealthyReason>,

@@ -183,8 +183,7 @@ wire_types! {
         pub reason: Option<String>,
         /// How the member is and what to do, in words. Show this instead of interpreting the flags below.
         pub condition: Option<MemberCondition>,
-        /// The member's warnings. They are `null` if the member has not answered in the last two seconds, or its release
-        /// does not report them.
+        /// The member's warnings. They are `null` if the member has not answered in the last two seconds.
         pub warnings: Option<Vec<WarningDetails>>,
         /// Whether the member's log, snapshot or database has damage that is not repaired. The member's `warnings`
         /// say what to do.

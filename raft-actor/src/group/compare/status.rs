@@ -49,10 +49,8 @@ pub(crate) struct ReplicaStatus {
     /// Whether the sender has a database, and waits at a command whose variant its program lacks.
     pub(super) waits_at_variant: bool,
     /// Whether the sender has turned `compare_responses` off. Its fingerprint still has the part for the responses.
-    #[serde(default)]
     pub(super) ignores_responses: bool,
     /// Whether the sender waits for its turn to [convert](crate::group::conversion) its database, or is converting it.
-    #[serde(default)]
     pub(super) wants_conversion: bool,
 }
 

@@ -9,7 +9,6 @@
 //! Invariants:
 //! - The work never stops.
 //! - Only clients that are served count. The others may be waiting for the background work.
-//! - A node that does not say whether it has clients, such as one of 97a404b0, counts as having them.
 
 mod congestion;
 #[cfg(test)]

@@ -17,8 +17,10 @@ pub(crate) fn check_summary(data: &[u8]) -> bool {
             Some(NotConnected(text) | Refuses(text)) => Some(text),
             _ => None,
         });
-    let warnings = summary.warnings.iter().flatten();
-    let warnings = warnings.flat_map(|warning| [&warning.kind, &warning.text]);
+    let warnings = summary
+        .warnings
+        .iter()
+        .flat_map(|warning| [&warning.kind, &warning.text]);
     for text in causes.chain(reasons).chain(warnings).chain(&summary.url) {
         assert!(!text.contains(char::is_control), "{text:?}");
     }

@@ -170,7 +170,7 @@ impl<P: Ports> Group<P> {
         let mut report = MemberReport {
             id,
             condition: MemberCondition::default(),
-            warnings: recent.and_then(|summary| summary.warnings.clone()),
+            warnings: recent.map(|summary| summary.warnings.clone()),
             address: member.address.clone(),
             labels: self.labels_of(id).unwrap_or_default(),
             role: view.role,
@@ -200,13 +200,7 @@ impl<P: Ports> Group<P> {
     /// Returns what else the condition of `member` depends on. `recent` is the member's summary, unless that is outdated.
     fn evidence(&self, member: &MemberStatus, recent: Option<&Summary>) -> Evidence<'_> {
         let peer = self.view.peers.get(&member.id);
-
-        // A release that reports no warnings also does not report the progress of a snapshot in time.
-        let is_old_release = recent.is_some_and(|summary| summary.warnings.is_none());
-        let replication = match peer {
-            Some(peer) if !is_old_release => peer.record.replication,
-            _ => None,
-        };
+        let replication = peer.and_then(|peer| peer.record.replication);
 
         Evidence {
             observer: self.view.id,

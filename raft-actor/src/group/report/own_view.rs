@@ -39,7 +39,7 @@ impl<P: Ports> Group<P> {
             members: self.view_as_leader().unwrap_or_default(),
             missing_disk_bytes: space.and_then(|(space, _)| space.missing_bytes()),
             secret_fingerprints: self.ports.local().secret_fingerprints(),
-            warnings: Some(warnings.iter().map(MemberWarning::from).collect()),
+            warnings: warnings.iter().map(MemberWarning::from).collect(),
             obstacle,
         }
     }

@@ -53,9 +53,9 @@ pub(super) struct Summary {
     /// This field is encoded in a third array.
     #[serde(skip)]
     pub(super) secret_fingerprints: Vec<String>,
-    /// This field is encoded as a fourth value, which 97a404b0 does not send.
+    /// This field is encoded as a fourth array.
     #[serde(skip)]
-    pub(super) warnings: Option<Vec<MemberWarning>>,
+    pub(super) warnings: Vec<MemberWarning>,
     /// This field is encoded as a fifth value.
     #[serde(skip)]
     pub(super) obstacle: Option<Obstacle>,
@@ -122,10 +122,7 @@ impl Summary {
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &(self.missing_disk_bytes,)))
             .map_err(|error| CodecError::Encode(error.to_string()))?;
 
-        let warnings = self
-            .warnings
-            .as_ref()
-            .map(|all| all.iter().map(SharedWarning::new).collect::<Vec<_>>());
+        let warnings: Vec<_> = self.warnings.iter().map(SharedWarning::new).collect();
         rmp_serde::encode::write(&mut bytes, &self.secret_fingerprints)
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &warnings))
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.obstacle))
@@ -140,18 +137,15 @@ impl Summary {
         let (missing_disk_bytes,): (Option<u64>,) = rmp_serde::from_read(&mut rest).ok()?;
         summary.missing_disk_bytes = missing_disk_bytes;
 
-        let fingerprints: Vec<String> = rmp_serde::from_read(&mut rest).unwrap_or_default();
+        let fingerprints: Vec<String> = rmp_serde::from_read(&mut rest).ok()?;
         let fingerprints = fingerprints.iter().take(MAX_FINGERPRINTS);
         summary.secret_fingerprints = fingerprints.map(|text| clean_text(text)).collect();
 
-        let warnings: Option<Vec<SharedWarning>> =
-            rmp_serde::from_read(&mut rest).unwrap_or_default();
-        summary.warnings = warnings.map(|all| {
-            all.iter()
-                .take(MAX_WARNINGS)
-                .map(SharedWarning::clean)
-                .collect()
-        });
+        let warnings: Vec<SharedWarning> = rmp_serde::from_read(&mut rest).ok()?;
+        let warnings = warnings.iter().take(MAX_WARNINGS);
+        summary.warnings = warnings.map(SharedWarning::clean).collect();
+
+        // A later release can send an obstacle that this one does not know.
         summary.obstacle = rmp_serde::from_read(&mut rest).unwrap_or_default();
 
         summary.url = summary.url.filter(|url| is_valid_url(url));

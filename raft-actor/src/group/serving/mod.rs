@@ -87,13 +87,13 @@ pub(crate) struct StatusReport {
     /// Whether the sender knows that its clock is [wrong](wrong_clock).
     #[serde(skip)]
     pub(crate) has_wrong_clock: bool,
-    /// Whether the sender has automatic upgrades off, and no operator has allowed the switch. Older releases do not send this.
+    /// Whether the sender has automatic upgrades off, and no operator has allowed the switch.
     #[serde(skip)]
     pub(crate) holds_switch: bool,
     /// How much of a snapshot the sender has received during a transfer.
     #[serde(skip)]
     pub(crate) snapshot_bytes: u64,
-    /// Whether the sender has had no [clients](crate::group::pace) recently. Older releases do not send this.
+    /// Whether the sender has had no [clients](crate::group::pace) recently.
     #[serde(skip)]
     pub(crate) is_idle: bool,
 }
@@ -133,9 +133,9 @@ impl StatusReport {
         report.is_stopping = rmp_serde::from_read(&mut rest).ok()?;
         report.unix_time_ms = rmp_serde::from_read(&mut rest).ok()?;
         report.has_wrong_clock = rmp_serde::from_read(&mut rest).ok()?;
-        report.holds_switch = rmp_serde::from_read(&mut rest).unwrap_or(false);
-        report.snapshot_bytes = rmp_serde::from_read(&mut rest).unwrap_or(0);
-        report.is_idle = rmp_serde::from_read(&mut rest).unwrap_or(false);
+        report.holds_switch = rmp_serde::from_read(&mut rest).ok()?;
+        report.snapshot_bytes = rmp_serde::from_read(&mut rest).ok()?;
+        report.is_idle = rmp_serde::from_read(&mut rest).ok()?;
         Some((report, labels.unwrap_or_default()))
     }
 }

@@ -52,12 +52,9 @@ fn the_report_encoding_is_stable_and_allows_appended_bytes() {
     };
     let bytes = [
         1, 6, 0x96, 0xc3, 0xc2, 10, 8, 0x92, 3, 4, 2, 0x92, 3, 11, 7, 0xc2, 0xc0, 0xc3, 0xc2, 0,
-        0xc2,
+        0xc2, 0xc2, 0, 0xc2,
     ];
-    assert_eq!(
-        report.encode(None).unwrap(),
-        [&bytes[..], b"\xc2\x00\xc2"].concat()
-    );
+    assert_eq!(report.encode(None).unwrap(), bytes[..]);
 
     let receiving = StatusReport {
         snapshot_bytes: 5,
@@ -65,14 +62,13 @@ fn the_report_encoding_is_stable_and_allows_appended_bytes() {
         ..report
     };
     let encoded = receiving.encode(None).unwrap();
-    assert_eq!(encoded, [&bytes[..], b"\xc2\x05\xc3"].concat());
+    assert_eq!(encoded, [&bytes[..22], b"\x05\xc3"].concat());
     assert_eq!(
         StatusReport::decode(&encoded),
         Some((receiving, Labels::new()))
     );
 
-    // Older releases end the report before the hold.
-    for received in [&bytes[..], &[&bytes[..], b"\xc2\x00\xc2more"].concat()] {
+    for received in [&bytes[..], &[&bytes[..], b"more"].concat()] {
         assert_eq!(
             StatusReport::decode(received),
             Some((report, Labels::new()))

@@ -46,9 +46,7 @@ pub(crate) fn answer_inquiry(
     state: &str,
 ) -> Option<ReceivedInvitation> {
     let (answer, invited) = match InquiryRequest::decode(&inquiry.data) {
-        Some(InquiryRequest::Reach(wanted) | InquiryRequest::ReachUpgraded(wanted))
-            if incarnation_of(&wanted) == incarnation =>
-        {
+        Some(InquiryRequest::Reach(wanted)) if incarnation_of(&wanted) == incarnation => {
             (Ok(InquiryAnswer::confirm(incarnation)), None)
         }
         Some(InquiryRequest::Invite {
@@ -65,11 +63,9 @@ pub(crate) fn answer_inquiry(
             };
             (Ok(InquiryAnswer::confirm(incarnation)), Some(invited))
         }
-        Some(
-            InquiryRequest::Reach(_)
-            | InquiryRequest::ReachUpgraded(_)
-            | InquiryRequest::Invite { .. },
-        ) => (Ok(InquiryAnswer::NotHere), None),
+        Some(InquiryRequest::Reach(_) | InquiryRequest::Invite { .. }) => {
+            (Ok(InquiryAnswer::NotHere), None)
+        }
         Some(
             InquiryRequest::Join(_) | InquiryRequest::FindNodes(_) | InquiryRequest::Survey(_),
         ) => (Ok(InquiryAnswer::retry_after(500, state)), None),

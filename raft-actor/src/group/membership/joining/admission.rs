@@ -106,7 +106,7 @@ impl<P: Ports> Group<P> {
             }
         };
         let answer = match request {
-            InquiryRequest::Reach(wanted) | InquiryRequest::ReachUpgraded(wanted) => {
+            InquiryRequest::Reach(wanted) => {
                 here_if(message::decode_incarnation(&wanted) == self.view.incarnation)
             }
             // If this node has already joined after an earlier invitation, it only confirms its identity. The inviting

@@ -1,7 +1,7 @@
 //! Requests between nodes that have no peer connection, such as join requests, and their answers.
 //!
 //! Each message consists of a version and a body. A node refuses versions and message kinds that it does not know.
-//! Requests carry no features, so a node that is too old can be admitted, and is then refused by every handshake.
+//! Requests carry no abilities, so a node that is too old can be admitted, and is then refused by every handshake.
 //!
 //! An answer can be followed by the sender's [cluster name](Config::cluster_name).
 
@@ -85,7 +85,7 @@ impl JoinRequest {
 }
 
 /// A request that a node can send without being a member, such as a join request. The names of the variants are part of
-/// the encoding.
+/// the encoding. The name `ReachUpgraded` is reserved, because leaders that are too old send it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum InquiryRequest {
     /// The sender asks to join the cluster.
@@ -102,8 +102,6 @@ pub(crate) enum InquiryRequest {
     /// Asks for the addresses of the nodes in this cluster. The sender belongs to the cluster.
     #[serde(rename = "Who")]
     FindNodes(EncodedId),
-    /// The same question as `Reach`. Only a leader that runs 97a404b0 sends it, and admits no node that cannot answer it.
-    ReachUpgraded(EncodedId),
     /// The sender starts from a list of addresses, and asks whether the receiver belongs to a cluster.
     Survey(JoinRequest),
 }
@@ -322,7 +320,6 @@ mod tests {
         for ask in [
             InquiryRequest::Join(sample_join_request()),
             InquiryRequest::reach(Incarnation(8)),
-            InquiryRequest::ReachUpgraded(encode_id(8)),
             invite,
             InquiryRequest::find_nodes(ClusterId(9)),
         ] {

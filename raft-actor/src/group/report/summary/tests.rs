@@ -31,7 +31,7 @@ fn example() -> Summary {
         events: vec![event],
         missing_disk_bytes: None,
         secret_fingerprints: Vec::new(),
-        warnings: None,
+        warnings: Vec::new(),
         obstacle: None,
     }
 }
@@ -47,24 +47,20 @@ fn the_encoding_is_stable_and_allows_appended_bytes() {
     let bytes: &[u8] =
         b"\x01\x10\x9b\xa8http://a\x01\x02\x03\x04\xc3\x92\x00\x05\x92\x06\x07\x92\x08\x09\
         \x81\x0a\x95\xa5voter\x81\xadnot_connected\xa2no\x92\x0b\x0c\x0d\xc0\
-        \x91\x96\x0e\x92\x0f\x10\x01\x11\xa3why\xc0";
+        \x91\x96\x0e\x92\x0f\x10\x01\x11\xa3why\xc0\x91\x12\x90\x90\xc0";
     let with_space = Summary {
         missing_disk_bytes: Some(18),
         ..example()
     };
+    assert_eq!(with_space.encode().unwrap(), bytes);
+    assert_eq!(Summary::decode(bytes), Some(with_space.clone()));
     assert_eq!(
-        with_space.encode().unwrap(),
-        [bytes, b"\x91\x12\x90\xc0\xc0"].concat()
-    );
-    assert_eq!(
-        Summary::decode(&[bytes, b"\x91\x12"].concat()),
-        Some(with_space.clone())
-    );
-    assert_eq!(
-        Summary::decode(&[bytes, b"\x91\x12more"].concat()),
+        Summary::decode(&[bytes, b"more"].concat()),
         Some(with_space)
     );
-    for len in 0..=bytes.len() {
+
+    // The last byte is the obstacle, which is ignored if it cannot be read.
+    for len in 0..bytes.len() - 1 {
         assert_eq!(Summary::decode(&bytes[..len]), None);
     }
 }
@@ -79,7 +75,7 @@ fn fingerprints_follow_in_a_third_array_and_are_cleaned() {
         with_secret
             .encode()
             .unwrap()
-            .ends_with(b"\x91\xc0\x91\xa2ab\xc0\xc0")
+            .ends_with(b"\x91\xc0\x91\xa2ab\x90\xc0")
     );
 
     let summary = received(|it| it.secret_fingerprints = vec!["a\x1b".to_owned(); 3]);
@@ -94,7 +90,7 @@ fn warnings_and_the_obstacle_come_last_and_survive_what_a_later_release_adds() {
         text: "t".to_owned(),
     };
     let summary = Summary {
-        warnings: Some(vec![warning]),
+        warnings: vec![warning],
         obstacle: Some(Obstacle::Blocked {
             index: Some(LogIndex(7)),
             duration: Duration::from_secs(8),
@@ -109,7 +105,7 @@ fn warnings_and_the_obstacle_come_last_and_survive_what_a_later_release_adds() {
 
     let later =
         Summary::decode(&[start, b"\x91\x93\xa1K\xa4soon\xa2t\x1b\xa3new"].concat()).unwrap();
-    let warning = &later.warnings.unwrap()[0];
+    let warning = &later.warnings[0];
     assert_eq!(warning.urgency, WarningUrgency::Now);
     assert_eq!(warning.text, "t ");
     assert_eq!(later.obstacle, None);
@@ -128,8 +124,8 @@ fn warnings_are_cut_and_cleaned_but_keep_their_urgency() {
             // The limit is in the middle of the last character.
             text: "t".repeat(MAX_WARNING_BYTES - 1) + "é",
         };
-        let summary = received(|it| it.warnings = Some(vec![sent; MAX_WARNINGS + 1]));
-        let warnings = summary.unwrap().warnings.unwrap();
+        let summary = received(|it| it.warnings = vec![sent; MAX_WARNINGS + 1]);
+        let warnings = summary.unwrap().warnings;
 
         assert_eq!(warnings.len(), MAX_WARNINGS);
         assert_eq!(warnings[0].kind, "K ");

@@ -29,10 +29,6 @@ fn sample_requests() -> Vec<(&'static str, InquiryRequest)> {
             },
         ),
         ("who", InquiryRequest::find_nodes(ClusterId(9))),
-        (
-            "reach_upgraded",
-            InquiryRequest::ReachUpgraded(encode_id(FOLDER_ID.0)),
-        ),
         ("survey", InquiryRequest::Survey(starting_node())),
     ]
 }
@@ -93,4 +89,10 @@ fn the_encoding_of_join_requests_does_not_change() {
         now == RELEASED_ENCODINGS,
         "the format has changed to:\n{now}"
     );
+}
+
+#[test]
+fn the_reserved_name_is_not_used_again() {
+    let request = [&b"\x92\x01\x81\xadReachUpgraded\xc4\x10"[..], &[1; 16]].concat();
+    assert_eq!(InquiryRequest::decode(&request), None);
 }
