@@ -220,11 +220,11 @@ class Client:
 
     def _follow(self, after: str, refused: bool) -> Iterator[Entry]:
         wait = min(int(self._attempt_timeout / 2), 60)
-        headers = {"Raft-Refused": "true"} if refused else {}
+        options = f"wait={wait}&refused={'true' if refused else 'false'}"
         compacted_nodes = 0
         while True:
             try:
-                page = self._call("GET", f"/v1/log?after={quote(after)}&wait={wait}", headers=headers)
+                page = self._call("GET", f"/v1/log?after={quote(after)}&{options}")
             except CompactedError:
                 # The log of another node can begin earlier, for example if this node has joined later.
                 compacted_nodes += 1
@@ -238,8 +238,7 @@ class Client:
                 raise
             compacted_nodes = 0
             for entry in page["entries"]:
-                if refused or not entry["refused"]:  # An older server sends refused commands to every client.
-                    yield Entry(entry["index"], entry.get("command"), bool(entry["refused"]), entry["position"])
+                yield Entry(entry["index"], entry.get("command"), bool(entry["refused"]), entry["position"])
             after = page["next"]
             if wait == 0 and page["up_to_date"]:
                 time.sleep(0.1)
@@ -287,10 +286,8 @@ class Client:
         may_be_applied = sent_before or expired_late or code in ("internal", "proxy")
         raise RaftError(code, body["detail"], "unknown" if may_be_applied else "none")
 
-    def _call(
-        self, method: str, path: str, data: bytes | None = None, headers: dict[str, str] | None = None
-    ) -> dict[str, Any]:
-        body, code, _ = self._request(method, path, data, headers or {})
+    def _call(self, method: str, path: str, data: bytes | None = None) -> dict[str, Any]:
+        body, code, _ = self._request(method, path, data, {})
         if code is not None:
             raise (CompactedError if code == "compacted" else RaftError)(code, body["detail"])
         return body

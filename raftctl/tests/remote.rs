@@ -16,8 +16,8 @@ use raft_actor::{
     Config, EntryContext, Fatal, FingerprintWriter, NodeId, Raft, SimpleStateMachine,
 };
 use raft_http::wire::{
-    ClusterReport, Code, HistoryEvent, MemberReport, MemberState, NodeReport, Problem,
-    WarningDetails,
+    ClusterReport, Code, HistoryEvent, MemberCondition, MemberReport, MemberState, NodeReport,
+    Problem, WarningDetails,
 };
 use raft_http::{Access, Api, HttpConfig, Right, Server};
 use serde_json::{Value, json};
@@ -322,7 +322,7 @@ fn the_status_has_the_warnings_of_all_listed_nodes() {
 }
 
 #[test]
-fn the_report_of_an_older_release_shows_plain_states_and_unknown_warnings() {
+fn the_status_names_the_members_whose_warnings_are_unknown() {
     let mut report = ClusterReport::default();
     report.node.id = "1".to_owned();
     for (id, state) in [("1", MemberState::Healthy), ("2", MemberState::CatchingUp)] {
@@ -333,8 +333,7 @@ fn the_report_of_an_older_release_shows_plain_states_and_unknown_warnings() {
     }
 
     let url = fake_node(move || response(200, json!(report).to_string().as_bytes()));
-    let status = until(&url, &["status"], 4, "The warnings of node 2 are unknown.");
-    assert!(status.contains("  catching up  "), "{status}");
+    until(&url, &["status"], 4, "The warnings of node 2 are unknown.");
     until(
         &url,
         &["status", "--json"],
@@ -344,16 +343,19 @@ fn the_report_of_an_older_release_shows_plain_states_and_unknown_warnings() {
 }
 
 #[test]
-fn the_status_of_an_older_release_fails_for_a_damaged_member_and_shows_the_last_check() {
+fn the_status_fails_for_a_damaged_member_and_shows_the_last_check() {
     let mut report = ClusterReport::default();
     report.node.id = "1".to_owned();
     report.node.leader = Some("1".to_owned());
     report.node.checked_ago_ms = Some(5000);
-    for id in ["1", "2"] {
+    for (id, kind) in [("1", "healthy"), ("2", "damaged")] {
+        let mut condition = MemberCondition::default();
+        condition.kind = kind.to_owned();
+
         let mut member = MemberReport::default();
         member.id = id.to_owned();
         member.state = MemberState::Healthy;
-        member.damaged = Some(id == "2");
+        member.condition = Some(condition);
         report.members.push(member);
     }
     let url = fake_node(move || response(200, json!(report).to_string().as_bytes()));

@@ -43,10 +43,10 @@ fn no_output_can_serve_as_a_secret() {
     let (_, _, error) = told(&["secret", "--out", &path("first")]);
     let (_, json, _) = told(&["--json", "secret", "--out", &path("second")]);
     let (_, json_error, _) = told(&["--json", "secret", "--out", &path("second")]);
-    // Commit 97a404b0 printed the notes to the standard output, without this prefix.
-    let released = notes.replace("raftctl: ", "");
+    // An older release printed the notes without this prefix, and they may still be in a secret file.
+    let unprefixed = notes.replace("raftctl: ", "");
 
-    let output = [notes, error, json, json_error, released].concat();
+    let output = [notes, error, json, json_error, unprefixed].concat();
     assert_eq!(output.lines().count(), 7, "{output}");
     for line in output.lines() {
         let refusal = ClusterSecret::Text(line.to_owned())

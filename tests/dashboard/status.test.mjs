@@ -29,7 +29,7 @@ function expectStatus(folder, nodes, patterns) {
   });
 }
 
-test("a node of the released program has a plain state and unknown warnings", { skip: !RELEASED }, async (t) => {
+test("both releases show the conditions and the warnings of a mixed cluster", { skip: !RELEASED }, async (t) => {
   const port = await freePorts(6);
   const secretFile = join(newFolder(), "cluster.secret");
   writeFileSync(secretFile, SECRET, { mode: 0o600 });
@@ -43,27 +43,24 @@ test("a node of the released program has a plain state and unknown warnings", { 
   const page = await open(t, await eventually(async () => (await call(`${first.url}/v1/cluster`)) && first.url));
   await waitForText(page, "#reason", /^All 3 voters are healthy/);
   await waitForText(page, "#members tr[data-node='3'] .tag", /^Healthy$/);
-  await waitForText(page, "#warnings", /^The warnings of node 3 are unknown/);
-  await waitForText(page, "#verdict .warn", /One more voter can fail/);
+  await waitForText(page, "#verdict .good", /One more voter can fail/);
   const [secrets] = await waitForText(page, "#secrets", /^Secret: \w{8} on all nodes$/);
   await checkAppearance(page, "mixed");
   await page.setViewportSize(PHONE);
   await checkAppearance(page, "mixed-phone");
 
-  const healthyRow = /^3 +\w+ +healthy {2}/m;
-  await expectStatus(current, [first], [healthyRow, /The warnings of node 3 are unknown/, RegExp(secrets)]);
-  await expectStatus(current, [old], [healthyRow, /The warnings of nodes 1, 2 are unknown/, RegExp(secrets)]);
-  assert.doesNotMatch(await expectStatus(current, [old, first], [healthyRow]), /unknown/);
-
   mkdirSync(join(second.data, "set-aside/entry-1"), { recursive: true });
   await waitForText(page, "#warnings", /StateSetAside on node 2/);
-  await expectStatus(current, [old, first], [/Warning from node 2: /]);
-  await expectStatus(RELEASED, [first], [healthyRow, /Node 2 has a warning/]);
+  for (const folder of [current, RELEASED]) {
+    for (const node of [first, old]) {
+      await expectStatus(folder, [node], [/^3 +\w+ +healthy {2}/m, /Warning from node 2: /, RegExp(secrets)]);
+    }
+  }
 
   // Behind a load balancer, the page can receive the report of the released program.
   const oldReport = await call(`${old.url}/v1/cluster`);
   await page.route("**/v1/cluster", (route) => route.fulfill({ json: oldReport }));
-  await waitForText(page, "#warnings", /^The warnings of nodes 1, 2 are unknown/);
-  await waitForText(page, "#members tr[data-node='2'] .tag", /^Healthy$/);
-  await waitForText(page, "#verdict .warn", /One more voter can fail/);
+  await waitForText(page, "#connection", /Live from node 3/);
+  await waitForText(page, "#warnings", /StateSetAside on node 2/);
+  await waitForText(page, "#members tr[data-node='1'] .tag", /^Healthy$/);
 });

@@ -369,7 +369,8 @@ test("thirty members fit", async (t) => {
   const report = await call(`${nodes[0].url}/v1/cluster`);
   for (let id = 2; id <= 30; id++) {
     const votes = id <= 5, state = id % 9 ? "healthy" : "unreachable";
-    report.members.push({ ...report.members[0], id: String(id), role: votes ? "voter" : "learner", votes, state, condition: null });
+    const condition = { severity: id % 9 ? "ok" : "critical", label: state, text: "" };
+    report.members.push({ ...report.members[0], id: String(id), role: votes ? "voter" : "learner", votes, state, condition });
   }
   report.tolerance = { voters: 5, healthy: 5, needed: 3, can_fail: 2 };
   await page.route("**/v1/cluster", (route) => route.fulfill({ json: report }));

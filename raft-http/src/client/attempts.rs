@@ -35,8 +35,6 @@ pub(super) struct Request {
     pub(super) accept: &'static str,
     content_type: &'static str,
     pub(super) body: Option<Bytes>,
-    /// Whether to send the header that asks for the log's refused commands.
-    pub(super) wants_refused: bool,
 }
 
 impl Request {
@@ -47,7 +45,6 @@ impl Request {
             accept: "*/*",
             content_type: "application/json",
             body: None,
-            wants_refused: false,
         }
     }
 
@@ -255,9 +252,6 @@ impl Attempts {
             .header(ACCEPT, request.accept);
         if let Some(authorization) = &self.client.shared.authorization {
             builder = builder.header(AUTHORIZATION, authorization);
-        }
-        if request.wants_refused {
-            builder = builder.header(crate::wire::REFUSED_HEADER, "true");
         }
         if request.body.is_some() {
             builder = builder.header(CONTENT_TYPE, request.content_type);

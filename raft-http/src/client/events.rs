@@ -302,8 +302,8 @@ impl LogReader {
             None => {
                 sleep(self.attempts.pause()).await;
                 let after = utf8_percent_encode(&self.after, ESCAPED_IN_POSITION);
-                let mut request = events_request(&format!("/v1/log?after={after}"));
-                request.wants_refused = self.wants_refused;
+                let refused = self.wants_refused;
+                let request = events_request(&format!("/v1/log?after={after}&refused={refused}"));
 
                 self.attempts.renew(MAX_SILENCE);
                 let (_, response) = self.attempts.open(&request, false).await?;
@@ -316,10 +316,7 @@ impl LogReader {
             let ServerEvent { name, data } = stream.read().await?;
             if name == "command" {
                 let entry: LogEntry = stream.parse(data.as_str().as_bytes())?;
-                // An older server sends refused commands to every client.
-                if self.wants_refused || entry.refused != Some(true) {
-                    break (entry.position.clone(), LogEvent::Command(entry));
-                }
+                break (entry.position.clone(), LogEvent::Command(entry));
             } else if name == "progress" {
                 let progress: Progress = stream.parse(data.as_str().as_bytes())?;
                 break (progress.position.clone(), LogEvent::Progress(progress));

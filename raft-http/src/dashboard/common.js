@@ -10,7 +10,7 @@
  * @typedef {{ severity: string, label: string, text: string }} Condition
  * @typedef {{ kind: string, urgency: string, text: string }} Warning
  * @typedef {{ id: string, address: string, role: string, votes: boolean, state: string, reason: string?,
- *   condition?: Condition, warnings?: Warning[] | null, unreachable_ms: number?,
+ *   condition: Condition, warnings: Warning[]?, unreachable_ms: number?,
  *   lag: number?, round_trip_ms: number?, url: string?, disk_sync_ms: number?,
  *   snapshot_received_bytes: number?, snapshot_total_bytes: number?, latency_counts: number[],
  *   labels: Record<string, string>, age_ms: number? }} Member
@@ -25,7 +25,7 @@
  * @typedef {{ verdict: string, reason: string, time_ms: number, node: NodeReport, commit: number, members: Member[],
  *   tolerance: { voters: number, healthy: number, needed: number, can_fail: number }, latency_limits_ms: number[],
  *   history: HistoryEvent[], comparison: { verdict: string, summary: string }?,
- *   comparison_age_ms: number?, severity?: string, secrets?: string | null, permissions?: string[] }} ClusterReport
+ *   comparison_age_ms: number?, severity: string, secrets: string?, permissions?: string[] }} ClusterReport
  * @typedef {{ status: number, code: string, title: string, detail: string, effect: string }} Problem
  * @typedef {Error & { status?: number, problem?: Problem }} RequestError
  * @typedef {Record<string, string | number>} Attributes

@@ -70,9 +70,7 @@ function showWarnings({ node, members }) {
 
 /** @param {ClusterReport} report */
 function showReport(report) {
-  const { node, tolerance, comparison } = report;
-  // An older release has no severity, and does not know the warnings of the other members.
-  const severity = report.severity ?? (tolerance.healthy < tolerance.needed ? "critical" : "warning");
+  const { node, tolerance, comparison, severity } = report;
   showVerdict(report.verdict, TONES[severity] ?? "warn", report.reason);
   show("secrets", report.secrets ? `Secret: ${report.secrets}` : "");
   const tone = comparison?.verdict === "equal" ? "muted" : "warn";

@@ -14,19 +14,9 @@ function showVoters({ tolerance: { voters, healthy, needed } }) {
   show("majority", voters ? `${healthy} of ${voters} voters healthy · ${needed} needed` : "");
 }
 
-/**
- * Behind a load balancer, the report can come from an older release, which has only the plain state.
- * @param {Member} member
- * @returns {Condition}
- */
-function conditionOf({ condition, state, reason }) {
-  const severity = state === "healthy" ? "ok" : state === "unreachable" ? "critical" : "warning";
-  return condition ?? { severity, label: state.replaceAll("_", " "), text: reason ?? "" };
-}
-
 /** @param {Member} member */
 function toneOf(member) {
-  return TONES[conditionOf(member).severity] ?? "warn";
+  return TONES[member.condition.severity] ?? "warn";
 }
 
 /** @param {Member} member */
@@ -94,7 +84,7 @@ function showMembers(report, hasActions) {
   show("committed", `${version}term ${term} · committed up to ${formatCount(report.commit)}`);
   show("member-rows", ...report.members.map(member => {
     const { id, role } = member, tone = toneOf(member), age = member.age_ms ?? 0;
-    const { label, text } = conditionOf(member);
+    const { label, text } = member.condition;
     const isOld = age > OLD_MS && member.disk_sync_ms !== null;
     const button = { class: "more", "aria-label": `Actions for node ${id}`, "aria-haspopup": "dialog" };
     const labels = Object.entries(member.labels).filter(([name]) => name !== "url").map(it => it.join("=")).join(" ");

@@ -34,7 +34,7 @@ use super::node::Node;
 use super::request::{Query, header, wants_events};
 use super::response::JSON;
 use super::routes::Routes;
-use crate::wire::{Code, LogEntry, LogPage, Problem, Progress, REFUSED_HEADER};
+use crate::wire::{Code, LogEntry, LogPage, Problem, Progress};
 use memory::{Chunk, Memory, Output};
 use reader::Reader;
 
@@ -112,7 +112,7 @@ struct LogOptions {
     params(
         LogOptions,
         ("Last-Event-ID" = Option<String>, Header, nullable = false, description = "A position. It overrides `after`."),
-        ("Raft-Refused" = Option<bool>, Header, nullable = false, description = "Like `refused`, but older servers ignore it."),
+        ("Raft-Refused" = Option<bool>, Header, nullable = false, description = "Has the same effect as `refused`."),
     ),
     responses((
         status = 200,
@@ -136,7 +136,8 @@ async fn read_log(
             return Err(Problem::new(Code::Invalid, detail));
         }
 
-        if let Some(text) = header(&headers, REFUSED_HEADER)? {
+        // The clients of the last release send this header instead of the parameter.
+        if let Some(text) = header(&headers, "raft-refused")? {
             let invalid = |_| Problem::new(Code::Invalid, "`Raft-Refused` must be true or false");
             options.refused |= text.parse::<bool>().map_err(invalid)?;
         }

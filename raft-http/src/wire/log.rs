@@ -8,11 +8,6 @@
 
 use super::{Base64, Json};
 
-/// Has the same effect as the parameter `refused`. The clients send this header, because an older server ignores it, and
-/// always sends refused commands. It would reject the parameter.
-#[cfg(any(feature = "client", feature = "server"))]
-pub(crate) const REFUSED_HEADER: &str = "raft-refused";
-
 wire_types! {
     /// A committed command. It has either `command` or `command_base64`.
     pub struct LogEntry {

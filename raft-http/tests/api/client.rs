@@ -51,21 +51,6 @@ async fn the_log_has_refused_commands_only_on_request() {
     assert_eq!(first.unwrap().refused, Some(true));
     let first = next_command(&mut client.events("start")).await;
     assert_eq!(first.unwrap().refused, Some(false));
-
-    // This server sends refused commands to every client, as older ones do.
-    let page = cluster.http(1).get("/v1/log?refused=true").await.ok();
-    let entries = page["entries"].as_array().unwrap().iter();
-    let events: String = entries
-        .map(|entry| format!("event: command\ndata: {entry}\n\n"))
-        .collect();
-    let older =
-        Router::new().fallback(async move || ([("content-type", "text/event-stream")], events));
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let client = connect([listener.local_addr().unwrap().to_string()]);
-    tokio::spawn(async { axum::serve(listener, older).await });
-
-    let first = next_command(&mut client.events("start")).await;
-    assert_eq!(first.unwrap().refused, Some(false));
 }
 
 #[tokio::test]

@@ -202,6 +202,8 @@ async fn pages_continue_on_any_node_and_mark_refused_commands_on_request() {
         json!([{"key": "a", "by": 5}, {"key": "a", "by": 0}])
     );
     assert_eq!(field(&first, "refused"), json!([false, true]));
+    let with_header = page(&served.http(2).with("raft-refused", "true"), "limit=2").await;
+    assert_eq!(with_header["entries"], first["entries"]);
     assert_eq!(
         (&first["next"], &first["up_to_date"]),
         (&first["entries"][1]["position"], &json!(false))

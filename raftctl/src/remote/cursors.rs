@@ -121,22 +121,11 @@ async fn ask_all(clients: &[Client]) -> Result<Answers<'_>, Failure> {
 }
 
 async fn ask(client: &Client) -> Result<NodeCursors<'_>, Failure> {
-    let answer = client
+    let list = client
         .with_timeout(ANSWER_TIMEOUT)
         .call(Method::GET, "/v1/node/cursors", None)
-        .await;
-
-    match answer {
-        Ok(list) => Ok(NodeCursors { client, list }),
-        Err(error) if error.code() == Some(Code::NotFound) => {
-            let message = format!(
-                "the program at {} is too old to list or forget cursors: upgrade it, or let it send `ForgetCursor`",
-                client.url()
-            );
-            Err(Failure::new(Exit::Bad, message))
-        }
-        Err(error) => Err(error.into()),
-    }
+        .await?;
+    Ok(NodeCursors { client, list })
 }
 
 fn all_cursors<'a>(nodes: &'a [NodeCursors<'a>]) -> impl Iterator<Item = FoundCursor<'a>> {

@@ -28,15 +28,10 @@ type Answers<'a, T> = Vec<(&'a Client, T)>;
 pub(super) struct Cluster<'a>(pub(super) Answers<'a, ClusterReport>);
 
 impl Cluster<'_> {
-    /// Returns the report of the first node that knows the latest leader. It prefers a release that reports conditions.
+    /// Returns the report of the first node that knows the latest leader.
     pub(super) fn report(&self) -> &ClusterReport {
-        let rank = |ClusterReport { node, severity, .. }: &ClusterReport| {
-            (
-                node.leader.is_some(),
-                node.cluster.is_some(),
-                node.term,
-                severity.is_some(),
-            )
+        let rank = |ClusterReport { node, .. }: &ClusterReport| {
+            (node.leader.is_some(), node.cluster.is_some(), node.term)
         };
         self.0
             .iter()

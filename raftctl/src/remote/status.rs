@@ -5,7 +5,7 @@ use std::io::{IsTerminal as _, stdout};
 use std::time::{Duration, UNIX_EPOCH};
 
 use raft_http::Client;
-use raft_http::wire::{MemberReport, MemberState, describe_secrets};
+use raft_http::wire::{MemberReport, describe_secrets};
 use serde_json::{Value, json};
 
 use super::args::Urgency;
@@ -36,13 +36,9 @@ pub(super) async fn status(
         return Ok(Exit::Unavailable);
     };
     let report = cluster.report();
-    let is_healthy = |it: &MemberReport| match &it.condition {
-        Some(condition) => condition.kind == "healthy",
-        None => {
-            it.state == MemberState::Healthy
-                && it.damaged != Some(true)
-                && it.outvoted != Some(true)
-        }
+    let is_healthy = |member: &MemberReport| {
+        let condition = member.condition.as_ref();
+        condition.is_some_and(|condition| condition.kind == "healthy")
     };
     let differs = cluster
         .0
@@ -367,15 +363,9 @@ fn describe(cluster: &Cluster<'_>) -> String {
     parts.join("\n\n")
 }
 
-/// Returns the label of a member's condition. A node of an older release reports only the plain state.
+/// Returns the label of a member's condition.
 fn state(member: &MemberReport) -> String {
-    match &member.condition {
-        Some(condition) => condition.label.clone(),
-        None => json!(member.state)
-            .as_str()
-            .unwrap_or("-")
-            .replace('_', " "),
-    }
+    or_dash(member.condition.as_ref().map(|condition| &condition.label))
 }
 
 fn or_dash(value: Option<impl ToString>) -> String {

@@ -63,16 +63,6 @@ fn a_cursor_stays_on_all_nodes_if_one_of_them_uses_it_or_does_not_answer() {
 }
 
 #[test]
-fn a_node_without_these_routes_is_called_too_old() {
-    let body = br#"{"status":404,"title":"Not Found","code":"not_found","effect":"none","detail":"/v1/openapi.json lists the routes"}"#;
-    let old_node = fake_node(|| response(404, body));
-
-    for args in [&FORGET[..1], &FORGET] {
-        until(&old_node, args, 1, "is too old to list or forget cursors");
-    }
-}
-
-#[test]
 fn the_notes_of_a_node_are_not_listed_as_cursors() {
     let runtime = Runtime::new().unwrap();
     let places = Cluster::in_folders(1);

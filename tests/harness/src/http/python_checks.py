@@ -63,8 +63,7 @@ class Proxy(BaseHTTPRequestHandler):
 
     def forward(self) -> None:
         Proxy.connections.append(self.connection)
-        # Like an older server, the proxy sends refused commands to every client.
-        headers = {"Raft-Refused": "true"}
+        headers: dict[str, str] = {}
         if proposal := self.headers["Raft-Proposal"]:
             session, sequence = proposal.split(".")
             Proxy.sessions.append(session)
