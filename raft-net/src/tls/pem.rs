@@ -43,15 +43,7 @@ pub type InvalidFile = (TlsFile, TlsFileProblem);
 /// # Errors
 /// The file is damaged, or has no certificate.
 pub fn parse_cas(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsFileProblem> {
-    let cas = parse_certificates(file)?;
-
-    // Nodes of 97a404b0 trust only the other CAs of such a file, and an upgrade must not add trust.
-    if cas.len() > 1 && file.starts_with("\u{feff}-----BEGIN CERTIFICATE".as_bytes()) {
-        return Err(not_pem(
-            "a byte order mark precedes the first of several CAs: save the file as UTF-8 without that mark",
-        ));
-    }
-    Ok(cas)
+    parse_certificates(file)
 }
 
 /// Parses a certificate chain, and the key of its first certificate.
@@ -223,20 +215,14 @@ mod tests {
     }
 
     #[test]
-    fn a_byte_order_mark_can_begin_any_file_but_one_with_several_cas() {
+    fn a_byte_order_mark_can_precede_the_first_marker() {
         let [own, key] = generate().map(|pem| format!("\u{feff}{pem}"));
         let [other, _] = generate();
         let both = format!("{own}\n{other}");
 
         let identity = parse_identity(both.as_bytes(), key.as_bytes()).unwrap();
         assert_eq!(identity.cert.len(), 2);
-        assert_eq!(parse_cas(own.as_bytes()).unwrap().len(), 1);
-
-        let problem = parse_cas(both.as_bytes()).unwrap_err();
-        assert!(
-            problem.to_string().contains("without that mark"),
-            "{problem}"
-        );
+        assert_eq!(parse_cas(both.as_bytes()).unwrap(), identity.cert);
     }
 
     #[test]
