@@ -73,8 +73,6 @@
 //!   data folders. It needs a C++20 compiler and libclang. Without it, data folders use segments, a log that is written
 //!   in Rust. Cargo allows only one version of the crate `rocksdb` in an application, so this crate re-exports the
 //!   version that it uses.
-//! - `metrics-0-25` (on by default): also reports [`metrics`] to a recorder for version 0.25 of the crate `metrics`.
-//!   Version 0.24 is always supported.
 //! - `cli`: adds `ConfigArgs`, which reads the configuration from flags, environment variables and a file, and the
 //!   module `service`, with the signals and exit codes that supervisors expect, and the extraction of an earlier state.
 //!

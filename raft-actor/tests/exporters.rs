@@ -1,7 +1,6 @@
-//! Tests that a node's `Raft` handle and both versions of the Prometheus exporter return the same metrics. This is a
-//! separate test program, because a process has only one metrics recorder for each version.
+//! Tests that a node's `Raft` handle and the Prometheus exporter return the same metrics. This is a separate test
+//! program, because a process has only one metrics recorder.
 
-#![cfg(feature = "metrics-0-25")]
 #![allow(clippy::unwrap_used)]
 
 #[path = "node/support/mod.rs"]
@@ -9,6 +8,7 @@ mod support;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use raft_actor::messages::GetMetrics;
 use raft_actor::metrics::ALL;
 
@@ -131,27 +131,23 @@ impl MetricsPage {
     }
 }
 
-/// Installs an exporter, and returns a function that renders its page.
-macro_rules! install {
-    ($exporter:ident) => {{
-        use $exporter::{Matcher, PrometheusBuilder};
-        let seconds = Matcher::Suffix("_seconds".to_owned());
-        let size = Matcher::Suffix("_size".to_owned());
-        // The exporter uses a subset of the nodes' own histogram buckets, so that the bucket values can be compared.
-        let builder = PrometheusBuilder::new()
-            .set_buckets_for_metric(seconds, &[0.000_1, 0.001, 0.01, 0.1, 1.0, 10.0])
-            .unwrap()
-            .set_buckets_for_metric(size, &[1.0, 2.0, 8.0])
-            .unwrap();
-        let handle = builder.install_recorder().unwrap();
-        move || handle.render()
-    }};
+fn install_exporter() -> PrometheusHandle {
+    let seconds = Matcher::Suffix("_seconds".to_owned());
+    let size = Matcher::Suffix("_size".to_owned());
+
+    // The exporter uses a subset of the nodes' own histogram buckets, so that the bucket values can be compared.
+    PrometheusBuilder::new()
+        .set_buckets_for_metric(seconds, &[0.000_1, 0.001, 0.01, 0.1, 1.0, 10.0])
+        .unwrap()
+        .set_buckets_for_metric(size, &[1.0, 2.0, 8.0])
+        .unwrap()
+        .install_recorder()
+        .unwrap()
 }
 
 #[actix::test]
-async fn the_handle_and_both_exporters_have_the_same_metrics() {
-    let v0_24 = install!(metrics_exporter_prometheus);
-    let v0_25 = install!(metrics_exporter_prometheus_0_19);
+async fn the_handle_and_the_exporter_have_the_same_metrics() {
+    let exporter = install_exporter();
     let ca = TestCa::new();
     let nodes = Cluster::plain(2)
         .configure(|config| ca.enable_tls(config))
@@ -171,7 +167,7 @@ async fn the_handle_and_both_exporters_have_the_same_metrics() {
         .filter(|name| !name.starts_with("raft_http"))
         .collect();
     wait_for("all metrics", async || {
-        let pages = [nodes[0].metrics(), v0_24(), v0_25()];
+        let pages = [nodes[0].metrics(), exporter.render()];
         let has_all = |text: &String| {
             let page = MetricsPage::parse(text, 1);
             let names: BTreeSet<_> = page.descriptions.keys().map(String::as_str).collect();
@@ -205,40 +201,37 @@ async fn the_handle_and_both_exporters_have_the_same_metrics() {
         // The last of the node's actors may stop a moment later.
         let own = wait_for("equal values", async || {
             let own = MetricsPage::parse(&node.metrics(), id);
-            let is_equal = |text: String| MetricsPage::parse(&text, id).is_part_of(&own);
+            let is_equal = MetricsPage::parse(&exporter.render(), id).is_part_of(&own);
             let has_stopped =
                 own.sum_of("raft_is_leader") + own.sum_of("raft_peer_connected") == 0.0;
-            (has_stopped && is_equal(v0_24()) && is_equal(v0_25())).then_some(own)
+            (has_stopped && is_equal).then_some(own)
         })
         .await;
-        for exported in [v0_24(), v0_25()].map(|text| MetricsPage::parse(&text, id)) {
-            assert_eq!(exported.descriptions, own.descriptions);
-            assert!(!exported.values.is_empty());
-        }
+        let exported = MetricsPage::parse(&exporter.render(), id);
+        assert_eq!(exported.descriptions, own.descriptions);
+        assert!(!exported.values.is_empty());
         assert_eq!(own.sum_of("raft_proposals_total"), 10.0);
     }
-    assert_removed_member_gauges_are_nan(&[&v0_24, &v0_25]).await;
+    assert_removed_member_gauges_are_nan(&exporter).await;
 }
 
 /// Exporters cannot delete a series, so the gauges of a removed member become NaN, for which no alert fires.
-async fn assert_removed_member_gauges_are_nan(exporters: &[&dyn Fn() -> String]) {
+async fn assert_removed_member_gauges_are_nan(exporter: &PrometheusHandle) {
     let mut nodes = Cluster::plain(3).handles().await;
     let wait_for_gauges = async |expected: fn(&[f64]) -> bool| {
-        for render in exporters {
-            wait_for("the gauges of node 3", async || {
-                let page = MetricsPage::parse(&render(), 1);
-                let gauges: Vec<_> = page
-                    .values
-                    .iter()
-                    .filter(|((name, labels), _)| {
-                        labels.contains(&"peer=\"3\"".to_owned()) && !name.ends_with("_total")
-                    })
-                    .map(|(_, value)| *value)
-                    .collect();
-                (!gauges.is_empty() && expected(&gauges)).then_some(())
-            })
-            .await;
-        }
+        wait_for("the gauges of node 3", async || {
+            let page = MetricsPage::parse(&exporter.render(), 1);
+            let gauges: Vec<_> = page
+                .values
+                .iter()
+                .filter(|((name, labels), _)| {
+                    labels.contains(&"peer=\"3\"".to_owned()) && !name.ends_with("_total")
+                })
+                .map(|(_, value)| *value)
+                .collect();
+            (!gauges.is_empty() && expected(&gauges)).then_some(())
+        })
+        .await;
     };
     nodes[2].propose("x").await.unwrap();
     wait_for_gauges(|gauges| gauges.contains(&1.0)).await;

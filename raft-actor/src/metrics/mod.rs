@@ -3,9 +3,9 @@
 //! There are two ways to export them. Do not serve both on one page, because each series would appear twice.
 //!
 //! - [`Raft::metrics`](crate::Raft::metrics) and [`GetMetrics`](crate::messages::GetMetrics) return them as Prometheus text.
-//! - A recorder for the crate [`metrics`](https://docs.rs/metrics) 0.24 or 0.25 receives them, for example that of
-//!   `metrics-exporter-prometheus`. Install it **before you start a node**. Version 0.25 needs the feature
-//!   `metrics-0-25`, which is on by default.
+//! - A recorder for the crate [`metrics`](https://docs.rs/metrics) 0.25 receives them, for example that of
+//!   `metrics-exporter-prometheus` 0.19. Install it **before you start a node**. A recorder for another version of
+//!   `metrics` receives nothing.
 //!
 //! Every metric also has the label `node`, with the id of the node. Counters start at 0 when the node starts.
 //! When a member is removed, its series with the label `peer` disappear from the Prometheus text. Recorders cannot
@@ -18,13 +18,12 @@
 
 // Invariants:
 // - Only the metrics of proposal results are updated for every proposal.
-// - The Prometheus text and all recorders have the same numbers, because they come from the same updates.
+// - The Prometheus text and the recorder have the same numbers, because they come from the same updates.
 
 mod histogram;
 mod http;
 mod node;
 mod proposals;
-mod recorders;
 mod registry;
 mod table;
 mod text;

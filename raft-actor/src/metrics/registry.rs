@@ -3,6 +3,7 @@
 //! Invariants:
 //! - An update changes atomic integers and never waits. Only creating, removing and reading metrics take a lock.
 //! - Every metric is in [`ALL`], and has the label `node`.
+//! - The handles of the crate `metrics` are created only once. Without a recorder, an update of one costs a comparison.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +14,10 @@ use ::metrics::Unit;
 use raft_core::NodeId;
 
 use super::histogram::Buckets;
-use super::{ALL, recorders, text};
+use super::{ALL, Kind, Metric, text};
+
+/// The module that a recorder sees as the origin of the metrics.
+const METRICS_TARGET: &str = "raft_actor::metrics";
 
 /// The metrics of one node. All clones of a registry share the same metrics.
 #[derive(Clone)]
@@ -39,19 +43,19 @@ pub(super) type Families<T> = BTreeMap<&'static str, BTreeMap<Arc<str>, Arc<T>>>
 /// A number that only increases.
 pub(crate) struct Counter {
     count: Arc<AtomicU64>,
-    recorder: recorders::Counter,
+    recorder: ::metrics::Counter,
 }
 
 /// A value that can go up and down.
 pub(crate) struct Gauge {
     bits: Arc<AtomicU64>,
-    recorder: recorders::Gauge,
+    recorder: ::metrics::Gauge,
 }
 
 /// A distribution of values.
 pub(crate) struct Histogram {
     buckets: Arc<Buckets>,
-    recorder: recorders::Histogram,
+    recorder: ::metrics::Histogram,
 }
 
 /// The names and values of the labels of a series, without `node`.
@@ -87,10 +91,18 @@ impl Series for Histogram {
     }
 }
 
+fn describe_to_recorder(metric: &Metric) {
+    match metric.kind {
+        Kind::Counter => ::metrics::describe_counter!(metric.name, metric.unit, metric.meaning),
+        Kind::Gauge => ::metrics::describe_gauge!(metric.name, metric.unit, metric.meaning),
+        Kind::Histogram => ::metrics::describe_histogram!(metric.name, metric.unit, metric.meaning),
+    }
+}
+
 impl Registry {
-    /// Creates an empty registry, and passes the descriptions of the metrics to the installed recorders.
+    /// Creates an empty registry, and passes the descriptions of the metrics to the installed recorder.
     pub(crate) fn new(node: NodeId) -> Self {
-        ALL.iter().for_each(recorders::describe_metric);
+        ALL.iter().for_each(describe_to_recorder);
         Self(Arc::new(RegistryState {
             node: node.to_string(),
             values: Mutex::default(),
@@ -113,7 +125,7 @@ impl Registry {
             &labels,
             AtomicU64::default,
         );
-        let recorder = recorders::Counter::new(name, &labels);
+        let recorder = ::metrics::counter!(target: METRICS_TARGET, name, &labels);
         let counter = Counter { count, recorder };
 
         // Some recorders show a counter only after its first update.
@@ -130,7 +142,7 @@ impl Registry {
             &labels,
             AtomicU64::default,
         );
-        let recorder = recorders::Gauge::new(name, &labels);
+        let recorder = ::metrics::gauge!(target: METRICS_TARGET, name, &labels);
         Gauge { bits, recorder }
     }
 
@@ -142,7 +154,7 @@ impl Registry {
 
         let new = || Buckets::new(unit);
         let buckets = get_or_create(&mut self.lock_values().histograms, name, &labels, new);
-        let recorder = recorders::Histogram::new(name, &labels);
+        let recorder = ::metrics::histogram!(target: METRICS_TARGET, name, &labels);
         Histogram { buckets, recorder }
     }
 
@@ -240,7 +252,7 @@ impl Histogram {
     /// Adds a count, such as a batch size, to a histogram without a unit.
     pub(crate) fn record_size(&self, size: u32) {
         self.buckets.add_size(size);
-        self.recorder.record(size.into());
+        self.recorder.record(size);
     }
 }
 
