@@ -14,7 +14,7 @@ fn open(folder: &Path) -> Database {
     Database::open(folder, &Options::new().cache_bytes(CACHE_BYTES)).unwrap()
 }
 
-/// Opens the database with the options of commit 97a404b0, which writes one filter and one index for each file.
+/// Opens the database with the options of an older release, which writes one filter and one index for each file.
 fn open_without_partitions(folder: &Path) -> Db {
     let mut table = BlockBasedOptions::default();
     table.set_format_version(5);
