@@ -71,8 +71,8 @@ pub enum Verdict {
     Equal,
     /// No difference was found, but not all voters were compared.
     Incomplete,
-    /// A majority of the voters agrees, and other members differ from it. The majority can be wrong, so all nodes keep
-    /// serving until you [trust](crate::Raft::trust) one.
+    /// A majority of the voters agrees, and other members differ from it. Those members stop serving. The majority can be
+    /// wrong, so they keep their states until you [trust](crate::Raft::trust) a node.
     MinorityDiffers,
     /// The replicas differ, and no majority agrees. All nodes keep serving until you [trust](crate::Raft::trust) one.
     Tie,
