@@ -19,7 +19,7 @@ pub(crate) const USER_VARIABLE: &str = if cfg!(windows) { "USERNAME" } else { "U
 /// Removes the carriage return with which Windows ends a line, before the newline.
 pub(crate) fn trim_line(line: &str) -> &str {
     if cfg!(windows) {
-        line.strip_suffix('\r').unwrap_or(line)
+        line.trim_suffix('\r')
     } else {
         line
     }

@@ -158,7 +158,7 @@ fn temporary_path() -> Option<String> {
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
 
     let folder = temporary_folder();
-    if folder.as_os_str().is_empty() {
+    if folder.is_empty() {
         return None;
     }
 

@@ -38,7 +38,7 @@ pub(crate) fn describe(code: i32, text: impl Display) -> String {
 /// Returns the system's error, if a full disk can cause `code`, and the disk of `folder` is full.
 fn find_shortage(code: i32, folder: &Path) -> Option<io::Error> {
     let can_be_shortage = matches!(code & 0xff, SQLITE_IOERR | SQLITE_CANTOPEN);
-    if !can_be_shortage || folder.as_os_str().is_empty() {
+    if !can_be_shortage || folder.is_empty() {
         return None;
     }
 

@@ -3,6 +3,7 @@
 //! Invariant: only a thread inside [`limit`] is affected, and never a command, a snapshot or a comparison.
 
 use std::cell::Cell;
+use std::mem::DropGuard;
 use std::path::Path;
 
 /// The free space that reads leave for the log and the WAL.
@@ -20,15 +21,9 @@ thread_local! {
 
 /// Applies the limit while `read` runs.
 pub(crate) fn limit<T>(read: impl FnOnce() -> T) -> T {
-    /// Restores the earlier state, also after a panic.
-    struct Restore(Option<u64>);
-    impl Drop for Restore {
-        fn drop(&mut self) {
-            ALLOWED_BYTES.set(self.0);
-        }
-    }
+    let before = ALLOWED_BYTES.replace(Some(0));
+    let _restore = DropGuard::new(before, |before| ALLOWED_BYTES.set(before));
 
-    let _restore = Restore(ALLOWED_BYTES.replace(Some(0)));
     read()
 }
 

@@ -16,6 +16,7 @@
 
 use std::cell::Cell;
 use std::io::{self, Read, Write};
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
@@ -72,14 +73,7 @@ thread_local! {
 /// Runs `call` with the encoding rules of the library version `library`. Outside of such calls, for example in an
 /// application's own tests, the newest version applies.
 pub(crate) fn with_library_version<R>(library: u32, call: impl FnOnce() -> R) -> R {
-    struct RestoreVersionOnDrop(Option<u32>);
-    impl Drop for RestoreVersionOnDrop {
-        fn drop(&mut self) {
-            LIBRARY.set(self.0);
-        }
-    }
-
-    let _before = RestoreVersionOnDrop(LIBRARY.replace(Some(library)));
+    let _restore = DropGuard::new(LIBRARY.replace(Some(library)), |before| LIBRARY.set(before));
     call()
 }
 

@@ -1,6 +1,7 @@
 //! What a server and a database tell each other while the application's code pins a state for a query.
 
 use std::cell::RefCell;
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -19,15 +20,8 @@ impl QueryContext {
     /// Calls `pin` for a query that is cancelled when the `Arc` of `client` is dropped. Returns `None` if the database
     /// cannot pin a state now, so that the caller must try again.
     pub fn enter<T>(client: Weak<()>, pin: impl FnOnce() -> T) -> Option<T> {
-        struct LeaveOnDrop;
-        impl Drop for LeaveOnDrop {
-            fn drop(&mut self) {
-                CURRENT.set(None);
-            }
-        }
-
         let must_retry = Arc::<AtomicBool>::default();
-        let _leave = LeaveOnDrop;
+        let _leave = DropGuard::new((), |()| CURRENT.set(None));
         CURRENT.set(Some(Self {
             client,
             must_retry: Arc::clone(&must_retry),

@@ -4,6 +4,7 @@
 //! calling thread holds the version, which also works for a state machine that wraps another one.
 
 use std::cell::Cell;
+use std::mem::DropGuard;
 
 use super::codec;
 use crate::ledger::Versions;
@@ -12,18 +13,11 @@ thread_local! {
     static MACHINE_VERSION: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
-/// Restores the earlier version, also after a panic.
-struct RestoreOnDrop(Option<u32>);
-
-impl Drop for RestoreOnDrop {
-    fn drop(&mut self) {
-        MACHINE_VERSION.set(self.0);
-    }
-}
-
 /// Runs `call`, which reads or writes a state with these `versions`.
 pub(crate) fn with_versions<R>(versions: Versions, call: impl FnOnce() -> R) -> R {
-    let _restore = RestoreOnDrop(MACHINE_VERSION.replace(Some(versions.machine)));
+    let before = MACHINE_VERSION.replace(Some(versions.machine));
+    let _restore = DropGuard::new(before, |before| MACHINE_VERSION.set(before));
+
     codec::with_library_version(versions.library, call)
 }
 

@@ -10,6 +10,7 @@
 //! - A call leaves the queue when it has an outcome, times out or is dropped. Its sequence number then counts as done.
 
 use std::collections::BTreeMap;
+use std::mem::DropGuard;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -131,21 +132,6 @@ impl Call {
     }
 }
 
-/// Removes a call from the queue if its future is dropped.
-struct Waiting<'a>(&'a Mutex<Queue>, u64);
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        let mut queue = lock(self.0);
-        queue.calls.remove(&self.1);
-        if let Some(task) = queue.task.upgrade()
-            && queue.is_attempt_unwanted()
-        {
-            task.attempt_unwanted.notify_one();
-        }
-    }
-}
-
 impl Queue {
     pub(super) fn len(&self) -> usize {
         self.calls.len()
@@ -168,6 +154,16 @@ impl Queue {
             task.enough_calls.notify_one();
         }
         key
+    }
+
+    /// Removes a call whose future has ended or was dropped.
+    fn remove(&mut self, key: u64) {
+        self.calls.remove(&key);
+        if let Some(task) = self.task.upgrade()
+            && self.is_attempt_unwanted()
+        {
+            task.attempt_unwanted.notify_one();
+        }
     }
 
     /// Starts a task, unless one is running. The runtime of the previous task may have ended, or may have stopped
@@ -491,7 +487,8 @@ pub(super) async fn propose(client: &Client, command: Command) -> Outcome {
 
     let mut attempts = Attempts::new(client);
     let (reply, mut outcome) = oneshot::channel();
-    let key = lock(&client.shared.queue).push(Call {
+    let queue = &client.shared.queue;
+    let key = lock(queue).push(Call {
         proposal,
         reserved: None,
         is_in_flight: false,
@@ -500,12 +497,12 @@ pub(super) async fn propose(client: &Client, command: Command) -> Outcome {
         forgotten: None,
         reply,
     });
-    let waiting = Waiting(&client.shared.queue, key);
+    let _remove = DropGuard::new(key, |key| lock(queue).remove(key));
 
     loop {
         if Instant::now() < attempts.deadline {
-            lock(waiting.0).ensure_task(client);
-        } else if let Some(mut call) = lock(waiting.0).calls.remove(&waiting.1) {
+            lock(queue).ensure_task(client);
+        } else if let Some(mut call) = lock(queue).calls.remove(&key) {
             if call.is_in_flight || call.proposal.outcome.is_none() {
                 call.fail(attempts.timed_out(Effect::None));
             }

@@ -7,6 +7,7 @@
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
+use std::mem::DropGuard;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -125,15 +126,6 @@ impl Activity {
     }
 }
 
-/// A request that is being handled. It is dropped with the body of the response.
-struct Handling(Activity);
-
-impl Drop for Handling {
-    fn drop(&mut self) {
-        *self.0.phase() = Phase::Flushing;
-    }
-}
-
 impl Connections {
     pub(super) async fn serve(
         self: Arc<Self>,
@@ -196,7 +188,10 @@ impl Connections {
             request.extensions_mut().insert(activity.clone());
 
             *activity.phase() = Phase::Handling;
-            let handling = Handling(activity.clone());
+            // This guard is dropped with the body of the response.
+            let handling = DropGuard::new(activity.clone(), |activity| {
+                *activity.phase() = Phase::Flushing;
+            });
             let keep = move |error| {
                 let _ = &handling;
                 error

@@ -5,6 +5,7 @@
 //!
 //! Invariant: a command waits only while the server is busy with further requests, and never for a timer.
 
+use std::mem::DropGuard;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -19,16 +20,6 @@ pub(super) struct Pacing {
     /// Counts the commands that have arrived or were answered. While it changes, the server is busy.
     activity: AtomicUsize,
     released: Notify,
-}
-
-/// Releases the group, also if its first request is dropped.
-struct Release<'a>(&'a Pacing);
-
-impl Drop for Release<'_> {
-    fn drop(&mut self) {
-        self.0.waiting.store(0, SeqCst);
-        self.0.released.notify_waiters();
-    }
 }
 
 impl Pacing {
@@ -49,7 +40,12 @@ impl Pacing {
             return;
         }
 
-        let _release = Release(self);
+        // The group must also be released if its first request is dropped.
+        let _release = DropGuard::new(self, |pacing| {
+            pacing.waiting.store(0, SeqCst);
+            pacing.released.notify_waiters();
+        });
+
         for _ in 0..MAX_GROUP {
             let before = self.activity.load(SeqCst);
             tokio::task::yield_now().await;

@@ -82,7 +82,7 @@ impl fmt::Display for TlsFileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.path.display();
         match &self.problem {
-            TlsFileProblem::Secret(problem) if self.path.as_os_str().is_empty() => {
+            TlsFileProblem::Secret(problem) if self.path.is_empty() => {
                 write!(f, "the cluster secret: {problem}")
             }
             TlsFileProblem::Secret(problem) => {

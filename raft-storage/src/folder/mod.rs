@@ -65,7 +65,7 @@ impl Drop for Folder {
 impl Folder {
     /// Creates the folder if it is missing, and locks it.
     pub(crate) fn open(dir: &Path) -> Result<Self, OpenError> {
-        if dir.as_os_str().is_empty() {
+        if dir.is_empty() {
             return Err(OpenError::EmptyPath);
         }
 
@@ -360,7 +360,7 @@ fn cannot_be_synced(error: &io::Error) -> bool {
 /// Returns the parent folder. The parent of a relative path like `a` is `.`.
 pub(crate) fn parent(dir: &Path) -> Option<&Path> {
     let parent = dir.parent()?;
-    Some(if parent.as_os_str().is_empty() {
+    Some(if parent.is_empty() {
         Path::new(".")
     } else {
         parent

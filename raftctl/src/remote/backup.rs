@@ -40,7 +40,7 @@ pub(super) async fn backup(
 
     let folder = file
         .parent()
-        .filter(|folder| !folder.as_os_str().is_empty())
+        .filter(|folder| !folder.is_empty())
         .unwrap_or(Path::new("."));
     offline::create_parents(file).map_err(Failure::usage)?;
 

@@ -1,5 +1,6 @@
 //! Three processes under traffic, whose leader receives SIGTERM and SIGKILL in turn.
 
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread;
 
@@ -57,15 +58,6 @@ impl Traffic {
     }
 }
 
-/// Stops the clients, even after a panic.
-struct StopOnDrop<'a>(&'a Traffic);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.is_stopped.store(true, SeqCst);
-    }
-}
-
 /// Stops and restarts the leader. Returns whether the next term began with a hand-over.
 fn restart_leader(chat: &mut Chat, traffic: &Traffic, signal: Signal) -> Result<bool> {
     traffic.wait_for_progress();
@@ -91,7 +83,8 @@ fn restart_leader(chat: &mut Chat, traffic: &Traffic, signal: Signal) -> Result<
 }
 
 fn restart_leaders(chat: &mut Chat, traffic: &Traffic) -> Result<()> {
-    let _stop = StopOnDrop(traffic);
+    // The clients must stop even after a panic.
+    let _stop = DropGuard::new(traffic, |traffic| traffic.is_stopped.store(true, SeqCst));
     let mut hand_overs = 0;
 
     for _ in 0..MAX_ROUNDS {

@@ -8,6 +8,7 @@
 //!   this.
 
 use std::collections::BTreeMap;
+use std::mem::DropGuard;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -97,20 +98,6 @@ enum NumberState {
     /// The session has chosen the number, and the call has ended without an outcome. The application may not know the
     /// number, so it may never be resolved.
     Abandoned,
-}
-
-/// Marks a number as [abandoned](NumberState::Abandoned) if it is still outstanding when its call ends or is dropped.
-struct AbandonOnDrop<'a> {
-    session: &'a Session,
-    sequence: u64,
-}
-
-impl Drop for AbandonOnDrop<'_> {
-    fn drop(&mut self) {
-        if let Some(state) = self.session.numbers().outstanding.get_mut(&self.sequence) {
-            *state = NumberState::Abandoned;
-        }
-    }
 }
 
 impl SequenceNumbers {
@@ -238,10 +225,13 @@ impl Session {
     /// [outstanding](Self#outstanding-proposals).
     pub async fn propose(&self, command: impl Into<Propose>) -> Result<Committed, ProposeError> {
         let sequence = self.reserve();
-        let _guard = AbandonOnDrop {
-            session: self,
-            sequence,
-        };
+
+        // The number can still be outstanding when this call ends or is dropped.
+        let _abandon = DropGuard::new(sequence, |sequence| {
+            if let Some(state) = self.numbers().outstanding.get_mut(&sequence) {
+                *state = NumberState::Abandoned;
+            }
+        });
 
         let outcome = self.propose_as(sequence, command).await;
         if matches!(outcome, Err(ProposeError::BeyondWindow(_))) {

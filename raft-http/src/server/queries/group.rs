@@ -11,6 +11,7 @@
 //! - A request that is dropped cancels its queries, and affects no other request.
 
 use std::collections::VecDeque;
+use std::mem::DropGuard;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -75,15 +76,6 @@ impl Group {
 
     pub(super) fn take_unconfirmed(&self) -> Vec<OwnedSemaphorePermit> {
         std::mem::take(&mut lock(&self.unconfirmed))
-    }
-}
-
-/// Drops the remaining queries when their task ends, for example with its runtime. Otherwise, their requests would hang.
-struct ClearOnDrop(Arc<Group>);
-
-impl Drop for ClearOnDrop {
-    fn drop(&mut self) {
-        self.0.calls().clear();
     }
 }
 
@@ -217,11 +209,14 @@ impl Groups {
         run: impl Future<Output = ()> + Send + 'static,
     ) -> SharedGroup {
         let groups = Arc::clone(self);
-        let own = ClearOnDrop(Arc::clone(&group));
+
+        // The task can end early, for example with its runtime. The requests of its remaining queries must not hang then.
+        let own = DropGuard::new(Arc::clone(&group), |group| group.calls().clear());
+
         let mut task = JoinSet::new();
         task.spawn(async move {
-            wait_while_growing(&own.0).await;
-            groups.close(&own.0);
+            wait_while_growing(&own).await;
+            groups.close(&own);
             run.await;
             drop(own);
         });

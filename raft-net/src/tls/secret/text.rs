@@ -58,7 +58,7 @@ fn trim(text: &str) -> &str {
 fn unquote(text: &str) -> &str {
     QUOTES
         .iter()
-        .find_map(|&(open, close)| text.strip_prefix(open)?.strip_suffix(close))
+        .find_map(|&(open, close)| text.strip_circumfix(open, close))
         .unwrap_or(text)
 }
 

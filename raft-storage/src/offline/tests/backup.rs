@@ -1,5 +1,6 @@
 //! Tests of backups, in particular of the folder of a running node.
 
+use std::mem::DropGuard;
 use std::sync::{
     Mutex,
     atomic::{AtomicBool, Ordering},
@@ -157,7 +158,8 @@ fn a_backup_of_a_busy_folder_contains_all_acknowledged_entries() {
         let mut backups = 0;
 
         thread::scope(|scope| {
-            let _stops = StopOnDrop(&stop);
+            // Otherwise, a failed test would wait for the writer forever.
+            let _stop = DropGuard::new(&stop, |stop| stop.store(true, Ordering::Relaxed));
             let writer = scope.spawn(|| {
                 each_store_kind().find(|kind| *kind == store);
                 write_until_stopped(dir.path(), &stop, &acknowledged);
@@ -207,15 +209,6 @@ fn repeat_while_moving<T>(read: impl Fn() -> Result<T, OfflineError>) -> T {
         result => Some(result.unwrap()),
     });
     settled.expect("every read was overtaken by the writer")
-}
-
-/// Stops the writer thread when dropped. Otherwise, a failed test would wait for that thread forever.
-struct StopOnDrop<'s>(&'s AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }
 
 fn write_until_stopped(dir: &Path, stop: &AtomicBool, acknowledged: &Mutex<LogId>) {
