@@ -38,10 +38,9 @@ fn start_three(name: &str) -> (TempDir, [Node; 3]) {
     (folder, nodes)
 }
 
-/// Starts a `Service` as a cluster of one node, and waits until it is ready.
-fn start_service(name: &str, flags: &[&str]) -> Cluster {
-    let cluster = Cluster::new(program(name), 1).unwrap().led_by_first();
-    cluster.with_http().args(flags).start_ready().unwrap()
+/// Describes three nodes of a `Service`.
+fn service(name: &str) -> Cluster {
+    Cluster::new(program(name), 3).unwrap().with_http()
 }
 
 fn command(node: &Node, command: &Value) -> Value {
@@ -95,74 +94,100 @@ fn the_first_program_with_sqlite_counts_the_visits_of_all_nodes() {
 
 #[test]
 fn the_service_for_notes_keeps_them_after_a_restart() {
-    let mut cluster = start_service("notes", &[]);
-    let service = &cluster[0];
+    let mut cluster = service("notes").start_ready().unwrap();
     let put = |value| json!({"Put": {"key": "sky", "value": value}});
-    assert_eq!(command(service, &put("grey")), Value::Null);
-    assert_eq!(command(service, &put("blue")), "grey");
-    interrupt(service);
+    assert_eq!(command(&cluster[0], &put("grey")), Value::Null);
+    assert_eq!(command(&cluster[0], &put("blue")), "grey");
+    assert_eq!(query(&cluster[1], &json!("sky")), "blue");
+    cluster.nodes.iter().for_each(interrupt);
 
-    cluster[0].start().unwrap().wait_until_ready().unwrap();
-    let service = &cluster[0];
-    assert_eq!(query(service, &json!("sky")), "blue");
+    cluster.restart().unwrap();
+    cluster.wait_until_ready().unwrap();
+    assert_eq!(query(&cluster[0], &json!("sky")), "blue");
 }
 
 #[test]
 fn the_service_for_visits_serves_its_own_route() {
-    let cluster = start_service("visits", &["--keep-seconds=60"]);
-    let service = &cluster[0];
+    let cluster = service("visits").args(&["--keep-seconds=60"]);
+    let cluster = cluster.start_ready().unwrap();
+    let node = &cluster[0];
 
-    let (status, body) = http::exchange(service.http_port, "POST /visits", &[], "").unwrap();
+    let (status, body) = http::exchange(node.http_port, "POST /visits", &[], "").unwrap();
     assert_eq!(status, 201, "{body}");
-    interrupt(service);
+    interrupt(node);
 }
 
-#[test]
-fn the_actors_archive_every_post() {
-    let cluster = start_service("actors", &["--archive=archive"]);
-    let service = &cluster[0];
-    assert_eq!(command(service, &json!({"text": "lunch at noon"})), 2);
+/// Waits until the archive of a node has the post about lunch, and this number of greetings.
+fn wait_for_archive(cluster: &Cluster, number: usize, greetings: usize) {
+    let folder = cluster.folder.join(format!("archive/{number}"));
+    let mut expected = vec!["a node has started\n"; greetings];
+    expected.push("lunch at noon\n");
 
-    service
+    cluster[number]
         .wait_for("the archived posts", || {
-            let files = fs::read_dir(cluster.folder.join("archive")).ok()?;
+            let files = fs::read_dir(&folder).ok()?;
             let mut posts: Vec<_> = files
                 .flat_map(|file| fs::read_to_string(file?.path()))
                 .collect();
             posts.sort();
-            (posts == ["a node has started\n", "lunch at noon\n"]).then_some(())
+            (posts == expected).then_some(())
         })
         .unwrap();
-    interrupt(service);
+}
+
+#[test]
+fn the_actors_archive_every_post_and_restore_a_lost_archive() {
+    let cluster = service("actors").configure(|number, node| {
+        node.args([format!("--archive=archive/{number}")]);
+    });
+    let mut cluster = cluster.start_ready().unwrap();
+    assert_eq!(command(&cluster[0], &json!({"text": "lunch at noon"})), 4);
+    for number in 0..3 {
+        wait_for_archive(&cluster, number, 3);
+    }
+
+    // A node refuses this until it has saved the cursor of its archiver.
+    let shorten_log = || cluster.raftctl(&["snapshot", "--shorten-log", "--yes"]);
+    if test_support::wait_for(crate::WAIT, || shorten_log().ok()).is_none() {
+        shorten_log().unwrap();
+    }
+
+    cluster[2].kill().unwrap();
+    fs::remove_dir_all(&cluster[2].data).unwrap();
+    fs::remove_dir_all(cluster.folder.join("archive/2")).unwrap();
+    cluster[2].start().unwrap();
+
+    cluster[2].wait_for_log("restored a snapshot").unwrap();
+    wait_for_archive(&cluster, 2, 4);
+    interrupt(&cluster[2]);
 }
 
 #[test]
 fn the_tutorial_holds_confirms_and_releases_seats() {
-    let cluster = start_service("tutorial", &[]);
-    let service = &cluster[0];
+    let cluster = service("tutorial").start_ready().unwrap();
     let hold =
         |seat, guest, seconds| json!({"Hold": {"seat": seat, "guest": guest, "seconds": seconds}});
 
-    command(service, &hold("A1", "ann", 3600));
+    command(&cluster[0], &hold("A1", "ann", 3600));
     let confirm = json!({"Confirm": {"seat": "A1", "guest": "ann"}});
-    assert_eq!(command(service, &confirm), "confirmed");
+    assert_eq!(command(&cluster[0], &confirm), "confirmed");
     let check_in = json!({"CheckIn": {"seat": "A1"}});
-    assert_eq!(command(service, &check_in), "checked in");
+    assert_eq!(command(&cluster[0], &check_in), "checked in");
 
     let taken = hold("A1", "bob", 3600).to_string();
     let (status, body) =
-        http::exchange(service.http_port, "POST /v1/commands", &[], taken).unwrap();
+        http::exchange(cluster[1].http_port, "POST /v1/commands", &[], taken).unwrap();
     assert!(
         status == 422 && body.contains("this seat is taken"),
         "{body}"
     );
     let expected = json!({"guest": "ann", "confirmed": true});
-    assert_eq!(query(service, &json!("A1")), expected);
+    assert_eq!(query(&cluster[2], &json!("A1")), expected);
 
-    command(service, &hold("A2", "bob", 1));
-    service
+    command(&cluster[1], &hold("A2", "bob", 1));
+    cluster[2]
         .wait_for("the end of the hold", || {
-            query(service, &json!("A2")).is_null().then_some(())
+            query(&cluster[2], &json!("A2")).is_null().then_some(())
         })
         .unwrap();
 }

@@ -1,5 +1,5 @@
 use std::{collections::HashMap, io, sync::Arc};
-use raft_actor::{ApplyError, EntryContext, Raft, SnapshotCheck, SnapshotWriter, StateMachine};
+use raft_actor::{ApplyError, EntryContext, Raft, SnapshotWriter, StateMachine};
 use raft_actor::{Fatal, FingerprintWriter, block_on, fingerprint_of, read_snapshot, write_snapshot};
 
 /// The time of each page's last visit.
@@ -22,10 +22,6 @@ impl StateMachine for Store {
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
         *block_on(self.0.write()) = read_snapshot(from)?;
         Ok(())
-    }
-
-    fn snapshot_check(&self) -> SnapshotCheck {
-        SnapshotCheck::restores(Store::default()) // With `self.clone()`, the check would overwrite the live map.
     }
 
     fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {

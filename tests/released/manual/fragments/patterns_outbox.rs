@@ -1,5 +1,5 @@
-use std::{collections::BTreeMap, time::Duration};
-use raft_actor::{EntryContext, Position, Raft, SimpleStateMachine};
+use std::collections::BTreeMap;
+use raft_actor::{EntryContext, Raft, SimpleStateMachine};
 use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize)]
@@ -9,7 +9,7 @@ enum Command {
 }
 
 /// The unsent mails. The key of a mail is the term and the index of its command.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 struct Outbox(BTreeMap<(u64, u64), String>);
 
 impl SimpleStateMachine for Outbox {
@@ -26,24 +26,14 @@ impl SimpleStateMachine for Outbox {
 
 async fn send_mails(raft: &Raft) -> anyhow::Result<()> {
     let outbox = raft.of::<Outbox>();
-    let mut changes = outbox.updates(Position::Now).await?; // Before the read, so that no change is missed.
     loop {
-        let first = outbox.read(|outbox| outbox.0.iter().next().map(|(key, text)| (*key, text.clone())));
-        let Some((key, text)) = first.await?.value else {
-            changes.recv().await?;
-            continue;
-        };
+        let first = outbox.wait_for(|outbox| outbox.0.first_key_value().map(|(key, text)| (*key, text.clone())));
+        let (key, text) = first.await?.value;
         println!("mail {key:?}: {text}"); // The side effect.
         outbox.apply(&Command::Sent(key)).await?;
     }
 }
 
 async fn run_mailer(raft: &Raft) -> anyhow::Result<()> {
-    let task = |_term| async move {
-        while let Err(error) = send_mails(raft).await {
-            eprintln!("retrying: {error}");
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        }
-    };
-    Ok(raft.while_leader(task).await?)
+    Ok(raft.while_leader(|_term| send_mails(raft)).await?)
 }

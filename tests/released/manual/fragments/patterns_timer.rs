@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 use raft_actor::{EntryContext, SimpleStateMachine};
 
 /// Invitations with their deadlines, the earliest first.
-#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Invitations(BTreeSet<(u64, String)>);
 
 impl SimpleStateMachine for Invitations {

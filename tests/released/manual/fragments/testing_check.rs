@@ -1,6 +1,6 @@
 use raft_actor::{EntryContext, SimpleStateMachine, testing::check};
 
-#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Counter(u64);
 
 impl SimpleStateMachine for Counter {
@@ -13,8 +13,7 @@ impl SimpleStateMachine for Counter {
     }
 }
 
-#[test]
-fn main() {
+fn main() { // In a test: #[test]
     check(Counter::default, |rng| rng.u64(..100), |counter| counter.0)
         .invariant(|counter| counter.0 < 1_000_000) // optional
         .strict()

@@ -1,7 +1,7 @@
-use raft_actor::{Config, EntryContext, Position, Raft, SimpleStateMachine};
 use std::collections::BTreeMap;
+use raft_actor::{Config, EntryContext, Position, Raft, SimpleStateMachine};
 
-#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Store(BTreeMap<String, u64>);
 
 impl SimpleStateMachine for Store {
@@ -18,10 +18,8 @@ async fn main() -> anyhow::Result<()> {
     let number: u64 = std::env::args().nth(1).expect("pass 1, 2 or 3").parse()?;
     let base_port: u64 = std::env::var("BASE_PORT")?.parse()?;
     let address = |n: u64| format!("127.0.0.1:{}", base_port + n);
-    let config = Config::at(address(number))
-        .cluster([1, 2, 3].map(address))
-        .data_dir(format!("store/{number}"))
-        .propose_timeout(test_support::TIMEOUT);
+    let config = Config::at(address(number)).cluster([1, 2, 3].map(address)).data_dir(format!("store/{number}"));
+    let config = config.propose_timeout(test_support::TIMEOUT);
     let raft = Raft::start_with(config, Store::default()).await?;
     let store = raft.of::<Store>();
 

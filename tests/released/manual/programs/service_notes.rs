@@ -1,7 +1,7 @@
+use std::collections::BTreeMap;
 use raft_actor::{EntryContext, SimpleStateMachine};
 use raft_http::{Api, Service};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 #[derive(Serialize, Deserialize)]
 enum Command {
@@ -9,7 +9,7 @@ enum Command {
     Delete { key: String },
 }
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 struct Notes {
     by_key: BTreeMap<String, String>,
 }

@@ -1,7 +1,7 @@
+use std::time::Duration;
 use raft_http::axum::{Router, http::StatusCode, routing::post};
 use raft_http::{Api, Right, Service};
 use raft_sqlite::{Db, Migration, Options, SqlOnly};
-use std::time::Duration;
 
 const VISITS: &str = "CREATE TABLE visits (at INTEGER DEFAULT (unixepoch()))";
 
@@ -16,9 +16,7 @@ fn main() -> std::process::ExitCode {
     let (service, flags) = Service::with_flags::<Flags>();
     service
         .migrate(async |raft| {
-            Db::<SqlOnly>::new(raft)
-                .migrate(&[Migration::new("visits", VISITS)])
-                .await?;
+            Db::<SqlOnly>::new(raft).migrate(&[Migration::new("visits", VISITS)]).await?;
             Ok(())
         })
         .task(async move |raft| {
@@ -34,10 +32,7 @@ fn main() -> std::process::ExitCode {
         })
         .run(Db::<SqlOnly>::with(Options::new()), |raft| {
             let db = Db::<SqlOnly>::new(raft.clone());
-            let visit = async move || match db
-                .execute("INSERT INTO visits DEFAULT VALUES", [])
-                .await
-            {
+            let visit = async move || match db.execute("INSERT INTO visits DEFAULT VALUES", []).await {
                 Ok(_) => StatusCode::CREATED,
                 Err(error) if error.is_certainly_not_applied() => StatusCode::SERVICE_UNAVAILABLE,
                 Err(_) => StatusCode::GATEWAY_TIMEOUT,

@@ -1,34 +1,9 @@
 use std::{fs::File, io, io::Write, path::Path, path::PathBuf, time::Duration};
 
 use actix::prelude::*;
-use raft_actor::{Compacted, Delivered, read_snapshot};
+use raft_actor::{Compacted, Delivered};
 
 use crate::board::{Board, Post};
-use raft_actor::{CommandOutcome, Update, UpdateBatch};
-
-impl Handler<UpdateBatch> for Archiver {
-    type Result = AtomicResponse<Self, ()>;
-
-    fn handle(&mut self, batch: UpdateBatch, _: &mut Context<Self>) -> Self::Result {
-        let mut posts = Vec::new();
-        for update in batch {
-            match update.decode::<Post>() {
-                Update::Command {
-                    outcome: CommandOutcome::Refused,
-                    ..
-                } => {}
-                Update::Command { at, command, .. } => posts.push((at.index.0, command)),
-                Update::Snapshot(mut snapshot) => {
-                    let board: Board =
-                        read_snapshot(&mut snapshot).expect("the snapshot is a board");
-                    posts.extend(board.posts);
-                }
-                _ => {} // Timers, upgrades, and commands that are not posts.
-            }
-        }
-        self.save(posts)
-    }
-}
 
 pub struct Archiver {
     pub folder: PathBuf,
@@ -44,7 +19,7 @@ impl Handler<Delivered> for Archiver {
     fn handle(&mut self, event: Delivered, _: &mut Context<Self>) -> Self::Result {
         match event.command_as::<Post>() {
             Ok(post) => self.save(vec![(event.index.0, post)]),
-            Err(_) => self.save(Vec::new()), // A client has sent something that is not a post.
+            Err(_) => self.save(Vec::new()), // The command is not a post.
         }
     }
 }
@@ -53,10 +28,10 @@ impl Handler<Compacted> for Archiver {
     type Result = AtomicResponse<Self, ()>;
 
     fn handle(&mut self, compacted: Compacted, _: &mut Context<Self>) -> Self::Result {
-        let Compacted::Snapshot(mut snapshot) = compacted else {
+        let Compacted::Snapshot(snapshot) = compacted else {
             panic!("a node with a state machine always has a snapshot");
         };
-        let board: Board = read_snapshot(&mut snapshot).expect("the snapshot is a board");
+        let board: Board = snapshot.into_state().expect("the snapshot is a board");
         self.save(board.posts.into_iter().collect())
     }
 }

@@ -9,7 +9,7 @@ pub struct Post {
 }
 
 /// All posts, by the index of their log entry.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Board {
     pub posts: BTreeMap<u64, Post>,
 }

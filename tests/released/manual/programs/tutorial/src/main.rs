@@ -16,12 +16,7 @@ struct Reservation {
 
 fn find(db: &Connection, seat: &str) -> Result<Option<Reservation>, Error> {
     let sql = "SELECT guest, deadline IS NULL FROM reservations WHERE seat = ?1";
-    let found = db.query_row(sql, [seat], |row| {
-        Ok(Reservation {
-            guest: row.get(0)?,
-            confirmed: row.get(1)?,
-        })
-    });
+    let found = db.query_row(sql, [seat], |row| Ok(Reservation { guest: row.get(0)?, confirmed: row.get(1)? }));
     Ok(found.optional()?)
 }
 

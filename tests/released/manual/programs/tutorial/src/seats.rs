@@ -3,28 +3,16 @@ use serde::{Deserialize, Serialize};
 
 pub fn migrations() -> Vec<Migration> {
     vec![
-        Migration::new(
-            "reservations",
-            include_str!("../migrations/1_reservations.sql"),
-        ),
+        Migration::new("reservations", include_str!("../migrations/1_reservations.sql")),
         Migration::new("check in", include_str!("../migrations/2_check_in.sql")),
     ]
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Command {
-    Hold {
-        seat: String,
-        guest: String,
-        seconds: u32,
-    },
-    Confirm {
-        seat: String,
-        guest: String,
-    },
-    CheckIn {
-        seat: String,
-    },
+    Hold { seat: String, guest: String, seconds: u32 },
+    Confirm { seat: String, guest: String },
+    CheckIn { seat: String },
 }
 
 pub struct Seats;
@@ -43,20 +31,14 @@ impl Application for Seats {
                     _ => Ok("checked in".into()),
                 }
             }
-            Command::Hold {
-                seat,
-                guest,
-                seconds,
-            } => {
+            Command::Hold { seat, guest, seconds } => {
                 let deadline = at.log_time_ms as i64 + i64::from(*seconds) * 1000;
                 let sql = "INSERT OR IGNORE INTO reservations (seat, guest, deadline) VALUES (?1, ?2, ?3)";
                 if db.prepare_cached(sql)?.execute((seat, guest, deadline))? == 0 {
                     return Err(Error::refuse("this seat is taken"));
                 }
                 let sql = "SELECT datetime('now', ?1 || ' seconds')";
-                let until: String = db
-                    .prepare_cached(sql)?
-                    .query_row([seconds], |row| row.get(0))?;
+                let until: String = db.prepare_cached(sql)?.query_row([seconds], |row| row.get(0))?;
                 Ok(format!("held until {until} UTC"))
             }
             Command::Confirm { seat, guest } => {
@@ -77,10 +59,7 @@ impl Application for Seats {
 
     fn on_deadline(db: &Connection, at: Context) -> Result<(), Error> {
         let due = "SELECT seat FROM reservations WHERE deadline <= ?1 ORDER BY deadline LIMIT 500";
-        db.execute(
-            &format!("DELETE FROM reservations WHERE seat IN ({due})"),
-            [at.log_time_ms as i64],
-        )?;
+        db.execute(&format!("DELETE FROM reservations WHERE seat IN ({due})"), [at.log_time_ms as i64])?;
         Ok(())
     }
 }
