@@ -24,9 +24,10 @@ pub(super) fn run(setup: &Setup<'_>, report: &Report) -> Result<()> {
 
     let compare = Request::Compare { trusted: None };
     for (upgraded, slot) in (1..).zip(&slots) {
-        slot.kill()?;
-        // A table is a part of the fingerprint, as a field of a state in memory is.
+        // A table is a part of the fingerprint, as a field of a state in memory is. While the node runs, the edit stays in
+        // the WAL, so it later gets a checksum.
         sqlite3(&database_file(slot)?, "DROP TABLE unused")?;
+        slot.kill()?;
         setup.start(&replicas, slot, Build::Current)?;
 
         for _ in 0..3 {
