@@ -17,8 +17,6 @@ pub struct ClientError {
     message: String,
     effect: Effect,
     is_temporary: bool,
-    /// The status of the response, whether a node or a proxy has sent it.
-    status: Option<u16>,
     problem: Option<Box<Problem>>,
 }
 
@@ -48,18 +46,12 @@ impl ClientError {
         self.problem().map(|problem| problem.code)
     }
 
-    /// Whether a node or a proxy has refused the request for its size.
-    pub(super) fn is_too_large(&self) -> bool {
-        self.status == Some(Code::TooLarge.status())
-    }
-
     /// Creates an error without effect that another attempt would have too.
     pub(super) fn permanent(message: impl Display) -> Self {
         Self {
             message: message.to_string(),
             effect: Effect::None,
             is_temporary: false,
-            status: None,
             problem: None,
         }
     }
@@ -94,7 +86,6 @@ impl ClientError {
                 Code::Internal => false,
                 _ => is_temporary(problem.status),
             },
-            status: Some(problem.status),
             problem: Some(Box::new(problem)),
         }
     }
@@ -113,7 +104,6 @@ impl ClientError {
                     Effect::None
                 },
                 is_temporary: is_temporary(status.as_u16()),
-                status: Some(status.as_u16()),
                 problem: None,
             },
         }

@@ -350,9 +350,7 @@ impl Queue {
         let count = sent.len();
         let can_change_request = count > 1 || sent.is_pipelined;
         let end = match outcomes {
-            Err(error) if can_change_request && is_refusal(&error) => {
-                self.record_refusal(sent, &error)
-            }
+            Err(error) if can_change_request && is_refusal(&error) => self.record_refusal(sent),
             Err(error) => self.settle_calls(session, sent, vec![Err(error); count]),
             Ok(outcomes) => self.settle_calls(session, sent, outcomes),
         };
@@ -372,7 +370,7 @@ impl Queue {
     }
 
     /// Prepares the calls of a batch for another attempt, after a node or a proxy has refused the whole request.
-    fn record_refusal(&mut self, sent: &SentBatch, error: &ClientError) -> BatchEnd {
+    fn record_refusal(&mut self, sent: &SentBatch) -> BatchEnd {
         self.pause_pipelining();
 
         for key in &sent.keys {
@@ -384,10 +382,6 @@ impl Queue {
             if !sent.is_pipelined {
                 // One command can be the cause, and halving the batch finds that command.
                 call.max_commands = sent.len() / 2;
-            } else if !error.is_too_large() {
-                // Perhaps only some nodes refuse `after`, and a proxy has sent the request to another node before.
-                call.proposal.may_be_applied = true;
-                call.proposal.is_number_new = false;
             }
         }
         BatchEnd::Refused

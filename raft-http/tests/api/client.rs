@@ -380,12 +380,12 @@ async fn events_continue_after_a_connection_falls_silent_within_an_event() {
         };
 
         let text = match request.path.as_str() {
-            "/v1/log?after=last%3A5" => format!(
+            "/v1/log?after=last%3A5&refused=false" => format!(
                 ": comment\n\nevent: newer\ndata: 1\n\n{}\r\n{}",
                 command(1),
                 command(2)
             ),
-            "/v1/log?after=c-1" => command(2) + "\n",
+            "/v1/log?after=c-1&refused=false" => command(2) + "\n",
             _ => return StatusCode::NOT_FOUND.into_response(),
         };
 
@@ -587,7 +587,7 @@ async fn merged_calls_keep_their_order_after_a_lost_request_and_a_lost_response(
 async fn a_bad_command_does_not_fail_the_calls_that_it_is_merged_with() {
     let cluster = serve_counters(1).await;
     let node = cluster.http(1);
-    // Proxies and older servers can reject a whole request because of one command.
+    // A proxy can reject a whole request because of one command.
     let url = proxy(async move |request| {
         if String::from_utf8_lossy(&request.body).contains("unwanted") {
             raft_http::wire::Problem::new(Code::Invalid, "unwanted").into_response()
@@ -643,7 +643,7 @@ async fn batches_beyond_the_limits_of_pending_proposals_are_applied_in_order() {
 }
 
 #[tokio::test]
-async fn merged_calls_are_split_for_an_older_server_that_refuses_large_batches_as_busy() {
+async fn merged_calls_are_split_for_a_server_that_refuses_large_batches_as_busy() {
     let cluster = serve_counters(1).await;
     let node = cluster.http(1);
     let url = proxy(async move |request| {

@@ -253,41 +253,44 @@ async fn the_second_batch_does_not_wait_for_one_whose_calls_are_dropped() {
     assert!(outcomes.into_iter().map(total).eq(2..=501));
 }
 
-fn unknown_field() -> Response {
-    Problem::new(Code::Invalid, "unknown field `after`").into_response()
+fn proxy_refusal() -> Response {
+    Problem::new(Code::Invalid, "the proxy refuses this batch").into_response()
 }
 
-/// A proxy has sent the first batch to a new node, and then again to a node of an earlier release. A new node would hold
-/// the second batch in vain.
+/// The node would hold the second batch in vain, so the client gives it up.
 #[tokio::test]
-async fn a_refused_batch_is_repeated_at_once_and_may_have_been_applied() {
+async fn a_refused_batch_is_repeated_at_once_and_only_its_successor_may_have_been_applied() {
     let cluster = serve_counters(1).await;
     let (client, mut batches) = connect_after_one_call(&cluster).await;
     let calls = start_calls(&client, 300);
     let [(first, answer), _unanswered] = next_two(&mut batches).await;
-    first.forward(&cluster.http(1)).await;
-    answer.send(unknown_field()).unwrap();
+    let refused_count = lengths(&[first.json()])[0];
+    answer.send(proxy_refusal()).unwrap();
 
     let (repeated, answer) = batches.next().await;
     assert_eq!(lengths(&[repeated.json()]), [300]);
     let forbidden = Problem::new(Code::Forbidden, "the token has changed");
     answer.send(forbidden.into_response()).unwrap();
 
-    for outcome in calls.await {
-        assert_eq!(failure(outcome), (Some(Code::Forbidden), Effect::Unknown));
+    for (position, outcome) in calls.await.into_iter().enumerate() {
+        let effect = if position < refused_count {
+            Effect::None
+        } else {
+            Effect::Unknown
+        };
+        assert_eq!(failure(outcome), (Some(Code::Forbidden), effect));
     }
 }
 
-/// Starts a proxy that refuses the field `after`, as the servers of earlier releases do. Also returns the batches that it
-/// has forwarded.
-async fn earlier_release(cluster: &Cluster) -> (Client, Arc<Mutex<Vec<Value>>>) {
+/// Starts a proxy that refuses every pipelined batch. Also returns the batches that it has forwarded.
+async fn refuse_pipelining(cluster: &Cluster) -> (Client, Arc<Mutex<Vec<Value>>>) {
     let node = cluster.http(1);
     let forwarded = Arc::new(Mutex::new(Vec::new()));
     let record = Arc::clone(&forwarded);
     let url = proxy(async move |request| {
         let body = request.json();
         if body.get("after").is_some() {
-            return unknown_field();
+            return proxy_refusal();
         }
 
         if request.session().is_some() {
@@ -299,9 +302,9 @@ async fn earlier_release(cluster: &Cluster) -> (Client, Arc<Mutex<Vec<Value>>>) 
 }
 
 #[tokio::test]
-async fn an_earlier_release_receives_whole_batches_one_at_a_time() {
+async fn after_a_refusal_whole_batches_are_sent_one_at_a_time() {
     let cluster = serve_counters(1).await;
-    let (client, forwarded) = earlier_release(&cluster).await;
+    let (client, forwarded) = refuse_pipelining(&cluster).await;
     client.propose(add(1)).await.unwrap();
 
     let outcomes = start_calls(&client, 1000).await;
@@ -310,9 +313,9 @@ async fn an_earlier_release_receives_whole_batches_one_at_a_time() {
 }
 
 #[tokio::test]
-async fn an_earlier_release_does_not_fail_a_command_that_fills_a_batch() {
+async fn the_refusal_of_a_pipelined_batch_does_not_fail_a_command_that_fills_it() {
     let cluster = serve_counters(1).await;
-    let (client, _) = earlier_release(&cluster).await;
+    let (client, _) = refuse_pipelining(&cluster).await;
     client.propose(add(1)).await.unwrap();
 
     let large = start(client.propose(json!({"key": "k".repeat(MIB - 1000), "by": 7})));
