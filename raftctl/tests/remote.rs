@@ -322,7 +322,7 @@ fn the_status_has_the_warnings_of_all_listed_nodes() {
 }
 
 #[test]
-fn the_status_names_the_members_whose_warnings_are_unknown() {
+fn the_status_says_which_conditions_and_warnings_are_unknown() {
     let mut report = ClusterReport::default();
     report.node.id = "1".to_owned();
     for (id, state) in [("1", MemberState::Healthy), ("2", MemberState::CatchingUp)] {
@@ -333,7 +333,8 @@ fn the_status_names_the_members_whose_warnings_are_unknown() {
     }
 
     let url = fake_node(move || response(200, json!(report).to_string().as_bytes()));
-    until(&url, &["status"], 4, "The warnings of node 2 are unknown.");
+    let status = until(&url, &["status"], 4, "The warnings of node 2 are unknown.");
+    assert!(status.contains("the server is too old"), "{status}");
     until(
         &url,
         &["status", "--json"],

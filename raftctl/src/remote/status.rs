@@ -363,9 +363,12 @@ fn describe(cluster: &Cluster<'_>) -> String {
     parts.join("\n\n")
 }
 
-/// Returns the label of a member's condition.
+/// Returns the label of a member's condition, which every supported server reports.
 fn state(member: &MemberReport) -> String {
-    or_dash(member.condition.as_ref().map(|condition| &condition.label))
+    match &member.condition {
+        Some(condition) => condition.label.clone(),
+        None => "unknown: the server is too old".to_owned(),
+    }
 }
 
 fn or_dash(value: Option<impl ToString>) -> String {
