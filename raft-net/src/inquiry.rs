@@ -86,9 +86,9 @@ pub enum InquiryError {
         /// Why the connection or the request was refused.
         refusal: Refusal,
     },
-    /// The node at the address does not understand this inquiry, or needs an answer that only old releases give.
+    /// The node at the address does not understand this inquiry.
     #[error(
-        "the node at {address} cannot handle the request, so its release is probably too old: {UPGRADE_ADVICE}"
+        "the node at {address} does not understand the request, so its release is probably too old: {UPGRADE_ADVICE}"
     )]
     NotUnderstood {
         /// The address of the other program.
@@ -181,10 +181,10 @@ async fn inquire_at(
             // The request is valid, so this refusal means that the other side does not support it.
             Refusal::Malformed { .. } => Err(InquiryError::NotUnderstood { address }),
             // An old leader calls a joining node too old if that node does not know the leader's outdated request.
-            Refusal::Other {
-                number: Refusal::PROGRAM_TOO_OLD,
-                ..
-            } => Err(InquiryError::NotUnderstood { address }),
+            refusal if refusal.number() == Refusal::PROGRAM_TOO_OLD => Err(InquiryError::Refused {
+                address,
+                refusal: Refusal::program_too_old("the leader"),
+            }),
             refusal => Err(InquiryError::Refused { address, refusal }),
         },
         kind => Err(malformed(DecodeError::OutOfPlace { kind })),

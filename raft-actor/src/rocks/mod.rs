@@ -170,7 +170,6 @@ impl Options {
     /// table files need about 0.5 MiB for each GiB of their size.
     ///
     /// The filters and indexes take about 1.5 bytes for each small key, and reads are fastest if they fit into the cache.
-    /// Table files that an older release has written keep theirs outside the cache, until RocksDB rewrites those files.
     #[must_use]
     pub fn cache_bytes(mut self, bytes: usize) -> Self {
         self.cache_bytes = bytes;

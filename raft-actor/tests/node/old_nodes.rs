@@ -20,7 +20,7 @@ use crate::support::{
 };
 
 const ADVICE: &str =
-    "upgrade the cluster one release at a time, or stop all nodes and then upgrade them";
+    "give both nodes the same program, or upgrade in steps, as docs/older-releases.md describes";
 
 /// One of the nodes 1 to 3. It has the required features, but only library version 3, and understands no inquiry.
 struct OldNode {

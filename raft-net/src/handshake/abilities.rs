@@ -74,8 +74,8 @@ impl Abilities {
         | Self::KEEPS_DISPUTED_STATE
         | Self::LEARNS_FORMATION;
 
-    /// The lowest [`library_version`](Self::library_version) that passes a handshake. It identifies the oldest release
-    /// that can run beside this one. The version that the cluster uses can be lower.
+    /// The lowest [`library_version`](Self::library_version) that passes a handshake. It excludes the releases that
+    /// have the required features, but cannot run beside this one. The version that the cluster uses can be lower.
     pub const MIN_LIBRARY_VERSION: u32 = 4;
 
     /// Returns the least abilities that pass a handshake.

@@ -135,7 +135,7 @@ impl HandshakeInfo {
         if !abilities.has(Abilities::REQUIRED)
             || abilities.library_version < Abilities::MIN_LIBRARY_VERSION
         {
-            return Err(Refusal::program_too_old(self.from));
+            return Err(Refusal::program_too_old(format_args!("node {}", self.from)));
         }
         Ok(())
     }

@@ -22,8 +22,8 @@ const REJOIN_ADVICE: &str = "keep this folder, check that `raftctl status` shows
      `join` again from the same address with an empty folder. Without such a majority, see `raftctl recover --help`";
 
 /// Advice for an operator whose node is too old to run beside this release.
-pub(crate) const UPGRADE_ADVICE: &str = "upgrade the cluster one release at a time, or stop all nodes and then upgrade \
-     them, as docs/older-releases.md describes";
+pub(crate) const UPGRADE_ADVICE: &str =
+    "give both nodes the same program, or upgrade in steps, as docs/older-releases.md describes";
 
 /// Why a node refuses a connection or a request from another node. Both nodes know the reason, and the error message
 /// says what to do about it.
@@ -352,11 +352,11 @@ impl Refusal {
     /// This refusal has no variant of its own, because the refused node would not know it, and can only show the text.
     pub const PROGRAM_TOO_OLD: u8 = 31;
 
-    pub(crate) fn program_too_old(node: NodeId) -> Self {
+    pub(crate) fn program_too_old(old_node: impl fmt::Display) -> Self {
         Self::Other {
             number: Self::PROGRAM_TOO_OLD,
             text: format!(
-                "node {node} runs a release of raft-actor that is too old for the other node: {UPGRADE_ADVICE}"
+                "{old_node} runs a release of raft-actor that is too old for the other node: {UPGRADE_ADVICE}"
             ),
         }
     }

@@ -293,24 +293,34 @@ async fn fake_node(answer: Vec<u8>, closes: bool) -> SocketAddr {
 }
 
 #[actix_rt::test]
-async fn the_refusals_of_old_releases_are_detected() {
-    let unknown_frame = Refusal::Malformed {
+async fn servers_without_inquiry_support_are_detected() {
+    let refusal = Refusal::Malformed {
         what: "unknown kind of frame 7".into(),
     };
-    let unknown_to_this_node = Refusal::Other {
+    let frame = refusal.encode(&test_limits()).unwrap();
+    let address = fake_node(frame.as_bytes().to_vec(), true).await;
+    let answer = wait_for_answer(spawn_inquiry(address, vec![], None)).await;
+    assert!(
+        matches!(&answer, Err(InquiryError::NotUnderstood { address: at }) if *at == address.to_string()),
+        "{answer:?}"
+    );
+}
+
+#[actix_rt::test]
+async fn a_leader_that_calls_the_joining_node_too_old_is_too_old_itself() {
+    let refusal = Refusal::Other {
         number: Refusal::PROGRAM_TOO_OLD,
         text: "the cluster uses features that this node's program does not have".into(),
     };
+    let frame = refusal.encode(&test_limits()).unwrap();
+    let address = fake_node(frame.as_bytes().to_vec(), true).await;
 
-    for refusal in [unknown_frame, unknown_to_this_node] {
-        let frame = refusal.encode(&test_limits()).unwrap();
-        let address = fake_node(frame.as_bytes().to_vec(), true).await;
-        let answer = wait_for_answer(spawn_inquiry(address, vec![], None)).await;
-        assert!(
-            matches!(&answer, Err(InquiryError::NotUnderstood { address: at }) if *at == address.to_string()),
-            "{answer:?}"
-        );
-    }
+    let answer = wait_for_answer(spawn_inquiry(address, vec![], None)).await;
+    let Err(InquiryError::Refused { refusal, .. }) = answer else {
+        panic!("{answer:?}");
+    };
+    let text = refusal.to_string();
+    assert!(text.starts_with("the leader runs a release"), "{text}");
 }
 
 #[actix_rt::test]

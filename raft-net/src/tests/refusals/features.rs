@@ -42,7 +42,7 @@ fn assert_too_old(refusal: &Refusal, node: NodeId) {
     let text = refusal.to_string();
     assert!(text.starts_with(&format!("node {node} runs")), "{text}");
     assert!(
-        text.contains("one release at a time, or stop all nodes"),
+        text.contains("as docs/older-releases.md describes"),
         "{text}"
     );
 }
