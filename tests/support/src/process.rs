@@ -11,11 +11,25 @@ pub fn is_child() -> bool {
 
 /// Returns a command that runs only the calling test.
 pub fn child_command() -> Command {
+    child_command_in(&[])
+}
+
+/// Like [`child_command`], but passes the command to the program and the arguments in `wrapper`.
+pub fn child_command_in(wrapper: &[&str]) -> Command {
     let thread = std::thread::current();
     let test_name = thread.name().expect("the thread of a test has its name");
 
-    let mut command = Command::new(std::env::current_exe().expect("the path of the tests"));
-    command.args(["--exact", "--nocapture", test_name]);
+    let tests = std::env::current_exe().expect("the path of the tests");
+
+    let mut command = match wrapper {
+        [] => Command::new(tests),
+        [program, arguments @ ..] => {
+            let mut command = Command::new(program);
+            command.args(arguments).arg(tests);
+            command
+        }
+    };
+    command.args(["--include-ignored", "--exact", "--nocapture", test_name]);
     command.env(IS_CHILD, "1");
     command
 }
