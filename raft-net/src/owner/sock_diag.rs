@@ -2,10 +2,10 @@
 //!
 //! Invariant: no call waits, because the kernel queues its answer before `send` returns.
 
-use std::io;
 use std::net::{self, IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::sync::Mutex;
+use std::{fs, io};
 
 use bytes::{Buf as _, BufMut as _};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
@@ -16,6 +16,7 @@ use super::Untrusted;
 use crate::util::lock;
 
 const ROOT: u32 = 0;
+const DEFAULT_OVERFLOW_USER: u32 = 65534;
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const NLM_F_REQUEST: u16 = 1;
 const IPPROTO_TCP: u8 = 6;
@@ -51,6 +52,12 @@ impl SocketTable {
     /// Opens the table, and tests it with a socket of this process. A listener needs no packet, which a firewall could
     /// drop.
     pub(super) fn open() -> io::Result<Self> {
+        if looks_like_unmapped_users() {
+            return Err(io::Error::other(
+                "all users outside of this process's user namespace have the same id as this process",
+            ));
+        }
+
         let socket = rustix::net::socket_with(
             AddressFamily::NETLINK,
             SocketType::DGRAM,
@@ -87,6 +94,25 @@ impl SocketTable {
             Err(_) => Err(Untrusted::Unknown),
         }
     }
+}
+
+/// Whether this process has the *overflow id*, and its user namespace does not map all users. Linux shows the others with that id.
+fn looks_like_unmapped_users() -> bool {
+    let overflow_user = fs::read_to_string("/proc/sys/kernel/overflowuid")
+        .ok()
+        .and_then(|text| text.trim().parse().ok())
+        .unwrap_or(DEFAULT_OVERFLOW_USER);
+    if geteuid().as_raw() != overflow_user {
+        return false;
+    }
+
+    // Each line of the map ends with the length of a range of ids.
+    fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| {
+        let lengths = map
+            .lines()
+            .filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok());
+        lengths.sum::<u64>() < u64::from(u32::MAX)
+    })
 }
 
 impl Channel {

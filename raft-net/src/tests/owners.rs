@@ -208,3 +208,23 @@ mod needs_setuid {
         assert_eq!(reported.unwrap().1, other_user());
     }
 }
+
+mod needs_mount {
+    use test_support::process::{assert_passes, child_command_in, is_child};
+
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root on Linux, for a user namespace"]
+    fn a_process_with_the_id_of_unmapped_users_has_no_check() {
+        if is_child() {
+            let is_overflow_user = rustix::process::geteuid().as_raw() == 65534;
+            assert_eq!(OwnerCheck::if_supported().is_none(), is_overflow_user);
+            return;
+        }
+
+        for user in ["--map-user=65534", "--map-user=1000"] {
+            assert_passes(&mut child_command_in(&["unshare", user]));
+        }
+    }
+}
