@@ -49,6 +49,7 @@ mod observe;
 mod old_copies;
 mod old_nodes;
 mod order;
+mod outcomes_file;
 mod outvoted;
 mod port_checks;
 mod refusals;

@@ -63,13 +63,14 @@ impl IgnoredFields {
 /// The outcomes in their stored form. They are a MessagePack map, so later releases can add fields.
 #[derive(Serialize, Deserialize)]
 pub(super) struct StoredOutcomes {
+    /// The first and the last index of each run of refused commands. This can be long, so it comes first. It then keeps its
+    /// place from one save to the next, and the store writes only what has changed.
+    refused: Vec<(LogIndex, LogIndex)>,
     pub(super) last: LogId,
     /// The version of the state machine that the program has supported.
     supported_version: u32,
     /// The first entry that `refused` covers.
     refused_from: LogIndex,
-    /// The first and the last index of each run of refused commands.
-    refused: Vec<(LogIndex, LogIndex)>,
     /// The entries whose refusals are not binding. The node could not decode them while it caught up without
     /// outcomes, so another program may have applied them.
     #[serde(default)]

@@ -3,6 +3,7 @@
 //! After RocksDB has recovered from a failure in the background, only these messages tell the cause. By default, they go to
 //! a file beside the database, and are lost if the disk is full.
 
+use std::panic::catch_unwind;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -24,7 +25,8 @@ impl LastError {
         InfoLogger::new_callback_logger(LogLevel::Warn, move |level, message| {
             let is_error = matches!(level, LogLevel::Error | LogLevel::Fatal);
             if is_error || level == LogLevel::Warn {
-                tracing::info!("RocksDB reports: {}", message.trim_end());
+                // A subscriber can panic, and unwinding into RocksDB would abort the process.
+                let _ = catch_unwind(|| tracing::info!("RocksDB reports: {}", message.trim_end()));
             }
             if is_error {
                 let mut last = self.message.lock().unwrap_or_else(PoisonError::into_inner);
@@ -48,12 +50,28 @@ impl LastError {
 #[cfg(test)]
 #[cfg(target_os = "linux")]
 mod tests {
+    use test_support::process::{assert_passes, child_command, is_child};
     use test_support::wait_until;
 
     use super::super::{Database, LOG, OpenMode, RocksDb};
 
     #[test]
     fn a_failed_flush_names_its_cause_after_rocksdb_has_recovered() {
+        assert_failed_flush_names_its_cause();
+    }
+
+    #[test]
+    fn a_subscriber_that_panics_does_not_abort_the_process() {
+        if !is_child() {
+            return assert_passes(&mut child_command());
+        }
+
+        let writer = || -> std::io::Sink { panic!("on purpose") };
+        tracing_subscriber::fmt().with_writer(writer).init();
+        assert_failed_flush_names_its_cause();
+    }
+
+    fn assert_failed_flush_names_its_cause() {
         let dir = tempfile::tempdir().unwrap();
         let store = RocksDb::open(dir.path(), OpenMode::Create).unwrap();
         let put = || store.db.put_cf(store.family(LOG), [1], [1]);

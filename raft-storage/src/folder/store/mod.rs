@@ -57,6 +57,7 @@ struct FolderStore {
     failure: Option<StorageError>,
     /// The database change that is being built. It is kept between writes, so that its buffer is reused.
     pending_change: Change,
+    outcomes: outcomes::OutcomesWriter,
     /// The folder itself, and the files that must stay in it while the store is open.
     watched_files: Vec<WatchedFile>,
     /// The snapshot to which the database refers.
@@ -422,7 +423,8 @@ impl LogStore for FolderStore {
             return Ok(());
         };
 
-        outcomes::save(folder.path(), cluster, bytes)
+        self.outcomes
+            .save(folder.path(), cluster, bytes)
             .map_err(StorageError::io("save the outcomes in", folder.path()))
     }
 

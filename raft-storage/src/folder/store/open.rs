@@ -20,6 +20,7 @@ use super::{
     crash_point::{self, CrashPoint},
     state::{self, NodeRecords},
 };
+use crate::folder::outcomes::OutcomesWriter;
 use crate::{
     Damage, Identity, OpenError, OpenedStore, StorageError, StoreKind, StoredItem,
     database::{self, Change, Database, OpenMode},
@@ -168,6 +169,7 @@ fn open_locked(
         cleanup,
         failure: None,
         pending_change: Change::new(),
+        outcomes: OutcomesWriter::default(),
         watched_files,
         snapshot_file,
         folder: Some(folder),
