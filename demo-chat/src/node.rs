@@ -24,7 +24,7 @@ use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 use crate::args::{Mode, Start};
 use crate::chat::{Message, MessageCodec, describe_too_long};
 use crate::demo::{self, Control, Demo};
-use crate::platform::{ReloadSignal, Signals};
+use crate::platform::{Signals, UnixSignal};
 use crate::remote::{Connection, Remote};
 use crate::status;
 use crate::wish::{self, Said, Wish};
@@ -168,7 +168,7 @@ pub(crate) struct Node {
     may_leave: bool,
     signals: Signals,
     /// Set only for a node without a terminal. On a terminal, SIGHUP means that the terminal was closed.
-    reload: Option<ReloadSignal>,
+    reload: Option<UnixSignal>,
 }
 
 impl Node {
@@ -181,7 +181,7 @@ impl Node {
             io::stdin().is_terminal() || io::stdout().is_terminal() || io::stderr().is_terminal();
         let is_service = !has_terminal && matches!(mode, Mode::Node { .. });
         let reload = if is_service {
-            Some(ReloadSignal::listen().map_err(no_signals)?)
+            Some(UnixSignal::reload().map_err(no_signals)?)
         } else {
             None
         };
@@ -437,7 +437,7 @@ impl Node {
                     Err(error) => Event::Over(disconnected(&error, self.took_part)),
                 },
                 number = self.signals.recv() => return self.signalled(number),
-                Some(()) = OptionFuture::from(self.reload.as_mut().map(ReloadSignal::recv)) => match &self.server {
+                Some(()) = OptionFuture::from(self.reload.as_mut().map(UnixSignal::recv)) => match &self.server {
                     Some(server) => {
                         tracing::info!("received SIGHUP, reloading the HTTP tokens");
                         server.reload();

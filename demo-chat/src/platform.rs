@@ -81,14 +81,23 @@ impl Signals {
     }
 }
 
-/// Listens for SIGHUP, which a supervisor sends to make a service reload its files. Windows has no such signal.
-pub(crate) struct ReloadSignal(#[cfg(unix)] Signal);
+/// A signal that never arrives on Windows.
+pub(crate) struct UnixSignal(#[cfg(unix)] Signal);
 
-impl ReloadSignal {
-    pub(crate) fn listen() -> io::Result<Self> {
+impl UnixSignal {
+    /// Listens for SIGHUP, which a supervisor sends to make a service reload its files.
+    pub(crate) fn reload() -> io::Result<Self> {
         Ok(Self(
             #[cfg(unix)]
             signal(SignalKind::hangup())?,
+        ))
+    }
+
+    /// Listens for SIGCONT, which a shell sends to continue a stopped process.
+    pub(crate) fn resume() -> io::Result<Self> {
+        Ok(Self(
+            #[cfg(unix)]
+            signal(SignalKind::from_raw(signal_hook::consts::SIGCONT))?,
         ))
     }
 

@@ -60,9 +60,26 @@ impl Screen {
             is_mouse_captured: false,
         };
 
-        enable_raw_mode()?;
-        execute!(screen.backend, EnterAlternateScreen, EnableBracketedPaste)?;
+        screen.take_terminal()?;
         Ok(screen)
+    }
+
+    fn take_terminal(&mut self) -> io::Result<()> {
+        enable_raw_mode()?;
+        execute!(self.backend, EnterAlternateScreen, EnableBracketedPaste)
+    }
+
+    /// Takes the terminal again after the process was stopped. The shell has set its own modes meanwhile.
+    pub(crate) fn resume(&mut self) -> io::Result<()> {
+        if !IS_TAKEN.load(Ordering::SeqCst) {
+            return Ok(());
+        }
+
+        self.is_mouse_captured = false;
+        self.invalidate();
+        // Otherwise, crossterm would assume that raw mode is still on.
+        disable_raw_mode()?;
+        self.take_terminal()
     }
 
     /// Sets the title of the window, from the next frame on.

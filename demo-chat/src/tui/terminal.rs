@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 use super::app::{Action, App};
 use super::screen::Screen;
 use crate::node::Exit;
-use crate::platform;
+use crate::platform::{self, UnixSignal};
 
 const FRAME_TIME: Duration = Duration::from_millis(33);
 
@@ -25,6 +25,7 @@ pub(crate) struct Terminal {
     pub(crate) lost: Option<io::Error>,
     keys: EventStream,
     hangup: LocalBoxFuture<'static, ()>,
+    resume: UnixSignal,
     next_frame: Instant,
 }
 
@@ -36,6 +37,7 @@ impl Terminal {
             lost: None,
             keys: EventStream::new(),
             hangup: platform::hangup().boxed_local(),
+            resume: UnixSignal::resume()?,
             next_frame: Instant::now(),
         })
     }
@@ -57,6 +59,10 @@ impl Terminal {
                 None => self.lost = Some(io::ErrorKind::UnexpectedEof.into()),
             },
             () = &mut self.hangup => self.lost = Some(io::ErrorKind::UnexpectedEof.into()),
+            () = self.resume.recv() => {
+                self.lost = self.screen.resume().err();
+                self.is_stale = true;
+            },
             () = sleep_until(self.next_frame), if self.is_stale => {
                 self.lost = self.screen.draw(&mut app.borrow_mut()).err();
                 self.is_stale = false;

@@ -260,3 +260,27 @@ fn combined_characters_are_complete_and_leave_nothing_behind() {
     assert!(!screen.contains(|c| c > '\u{ffff}'), "{screen}");
     ann.kill();
 }
+
+#[test]
+fn the_chat_takes_the_terminal_again_after_it_was_stopped() {
+    let folder = Folder::new();
+    // The subshell does what `kill -STOP`, a shell's prompt and `fg` do.
+    let interrupt = "(until [ -e ready ]; do kill -0 $$ || exit; sleep 0.1; done; kill -STOP $$; stty sane </dev/tty; kill -CONT $$) &";
+    let chat = first_listed_node(1);
+    let mut ann = folder.run(&format!(
+        "sh -c '{interrupt} exec {chat} --data data --name ann'; exit $?"
+    ));
+    ann.press("before\r");
+    ann.wait_for("ann  before\n");
+
+    std::fs::write(folder.path().join("ready"), "").unwrap();
+    test_support::wait_until("the screen", || {
+        ann.output().matches(ENTER_SCREEN).count() == 2
+    });
+    ann.wait_for("ann  before\n");
+
+    // In line mode, this key would be a signal.
+    ann.press("\x1c");
+    assert_eq!(ann.exit_code(), 131);
+    assert!(ann.output().contains("stopped by ctrl-"));
+}

@@ -20,6 +20,10 @@ impl Folder {
         Self(path)
     }
 
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
+    }
+
     /// Runs `command` in a new terminal, with `demo-chat` in the `PATH`.
     pub(crate) fn run(&self, command: &str) -> Terminal {
         let programs = Path::new(env!("CARGO_BIN_EXE_demo-chat")).parent().unwrap();
