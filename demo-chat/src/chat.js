@@ -25,7 +25,9 @@ const chatLog = element("div", { id: "chat", role: "log", "aria-label": "Message
 const chatStart = element("p", { id: "chat-start", class: "event" });
 const chatOutbox = element("div", { id: "chat-outbox", role: "log", "aria-label": "Unsent messages", tabindex: "0" });
 const chatStatus = element("p", { id: "chat-status", role: "status" });
-const chatName = element("input", { id: "chat-name", maxlength: "32", required: "", autocomplete: "nickname" });
+const chatName = element("input", {
+  id: "chat-name", maxlength: "32", required: "", pattern: ".*\\S.*", title: "A name needs more than spaces", autocomplete: "nickname",
+});
 const chatText = element("input", {
   id: "chat-text", "aria-label": "Message", placeholder: "Write a message", autocomplete: "off", enterkeyhint: "send",
 });
@@ -254,8 +256,8 @@ onReport((report) => {
   showChatEvents(report.history);
   if (!isFirst) return;
 
-  // The panel appears with the first report. After a login, the user may still be typing or pasting a token. On a narrow
-  // screen, the box is below the state of the cluster, which should stay in view.
+  // The panel appears with the first report. After a login, the user may still be typing or pasting a token. On a short
+  // screen, the state of the cluster should stay in view.
   if (!userToken) chatText.focus({ preventScroll: true });
   readChat();
 });

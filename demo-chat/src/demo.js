@@ -72,6 +72,8 @@ async function controlNode(method, id) {
 
 chatLog.before(demoBox);
 onReport((report) => {
+  // The demo would end with its node, and could not start again.
+  neededMembers.add(report.node.id);
   demoState.report = report;
   // Without the right `admin`, the buttons stay hidden. The page itself reports a lost connection.
   if (!demoState.isChanging) updateDemo("GET", "v1/demo/nodes").catch(() => {});

@@ -77,7 +77,7 @@ function addOutgoing(outgoing) {
   };
   const buttons = [
     button("Cancel", () => outgoing.mayBeApplied ? outgoing.isCancelled = true : removeOutgoing(outgoing)),
-    button("Try again", () => Object.assign(outgoing, { failure: undefined, isCancelled: false })),
+    button("Try again", () => retry(outgoing)),
     button("Discard", () => removeOutgoing(outgoing)),
   ];
 
@@ -86,6 +86,18 @@ function addOutgoing(outgoing) {
   row.append(element("div", { class: "choices" }, ...buttons));
   chatOutbox.append(row);
   outbox.set(outgoing, { row, status, buttons });
+}
+
+/** @param {Outgoing} outgoing */
+function retry(outgoing) {
+  Object.assign(outgoing, { failure: undefined, isCancelled: false });
+
+  // The name may have caused the failure. A message that may be applied must stay the same.
+  const from = chatName.value.trim(), shown = outbox.get(outgoing)?.row.querySelector(".from");
+  if (!outgoing.mayBeApplied && from && from !== outgoing.message.from && shown) {
+    Object.assign(outgoing, { message: { ...outgoing.message, from }, proposal: undefined });
+    shown.textContent = from;
+  }
 }
 
 /** @param {Outgoing} outgoing */

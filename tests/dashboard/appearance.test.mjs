@@ -166,3 +166,19 @@ test("the snapshot's dialog does not claim that the log is removed", async (t) =
   await waitForText(page, "#outcome", /has taken a snapshot/);
   assert.equal((await call(`${node.url}/v1/log?after=start`)).entries.length, 1);
 });
+
+test("an address keeps its port at 1,280 px", async (t) => {
+  const { leader } = await startCluster(t);
+  const page = await open(t, leader.url);
+  const report = await call(`${leader.url}/v1/cluster`);
+  report.members[0].address = "raft-0.raft.production.svc.cluster.local:7001";
+  await page.route("**/v1/cluster", (route) => route.fulfill({ json: report }));
+  await page.setViewportSize({ width: 1280, height: 800 });
+  await waitForText(page, "#members", /production/);
+
+  for (let row = 0; row < report.members.length; row++) {
+    const [address, port] = await Promise.all([".address", ".port"].map((it) => boxOf(page, `#members ${it} >> nth=${row}`)));
+    assert.ok(port.right > port.left && port.right <= address.right + 1, `the port in row ${row} is cut off`);
+  }
+  await checkAppearance(page, "addresses");
+});

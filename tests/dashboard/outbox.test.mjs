@@ -184,3 +184,17 @@ test("a message that is too long says so, and does not hold up the next one", as
   await waitForMessages(page, nodes, ["ann: short"]);
   await waitForText(page, "#chat-outbox", /not sent: a proxy answers with 413/);
 });
+
+test("a name of only spaces keeps the draft, and another attempt has the current name", async (t) => {
+  const { nodes } = await startCluster(t, { ids: ["1"] });
+  const page = await open(t, nodes[0].url);
+  await send(page, "   ", "hello");
+  assert.equal(await page.locator("#chat-text").inputValue(), "hello");
+
+  await page.route("**/v1/commands", (route) => route.fulfill({ status: 400 }), { times: 1 });
+  await send(page, "ann", "hello");
+  await waitForText(page, "#chat-outbox .failed", /not sent/);
+  await page.locator("#chat-name").fill("bob");
+  await choose(page, "hello", "Try again");
+  await waitForMessages(page, nodes, ["bob: hello"]);
+});

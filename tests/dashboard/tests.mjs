@@ -278,6 +278,7 @@ test("only a token with the right to administer shows actions", async (t) => {
   await send(page, "ann", "not allowed");
   await waitForText(page, "#chat-outbox .failed", /write/);
   assert.equal(await actions.count(), 0);
+  assert.equal(await page.getByRole("button", { name: "Compare the replicas" }).count(), 0);
 });
 
 test("a token that is typed without a click reaches the login, and is never published", async (t) => {
@@ -397,7 +398,8 @@ test("the demo kills and restarts nodes, in light, dark and on a phone", async (
   await page.setViewportSize(PHONE);
   await checkAppearance(page, "phone");
   const [diagram, panel, members] = await Promise.all(["#diagram", "#panel", "#members"].map((it) => boxOf(page, it)));
-  assert.ok(diagram.bottom <= panel.top && panel.bottom <= members.top, "the chat follows the diagram");
+  assert.ok(panel.bottom <= diagram.top && diagram.bottom <= members.top, "the chat precedes the diagram");
+  assert.ok((await boxOf(page, "#chat-text")).bottom <= PHONE.height, "the message box is on the first screen");
   assert.ok((await boxOf(page, "#demo div")).bottom <= PHONE.height, "the buttons are on the first screen");
 
   await page.getByRole("button", { name: `Restart node ${leader}` }).click();

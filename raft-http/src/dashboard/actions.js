@@ -2,11 +2,11 @@
 //
 // Invariants:
 // - Only the button "Confirm" changes anything, and it sends the request whose dry run is shown, once.
-// - Reports never change an open menu or confirmation.
+// - Reports never change an open menu or confirmation. Only the loss of the node does, because the figures are then old.
 
 /**
  * @typedef {{ label: string, question: string, consequence: string, method: string, path: string, body?: unknown,
- *   hasNoDryRun?: boolean, isPermanent?: boolean }} Action
+ *   hasNoDryRun?: boolean, isPermanent?: boolean, timeoutMs?: number }} Action
  * @typedef {{ voters: number, healthy: number, can_fail: number }} VoterCounts
  */
 
@@ -15,6 +15,15 @@ const confirmDialog = /** @type {HTMLDialogElement} */ (byId("confirm"));
 const confirmButton = /** @type {HTMLButtonElement} */ (byId("proceed"));
 const OUTCOME_SHOWN_MS = 8000;
 
+/** @type {Action} */
+const COMPARISON = {
+  method: "POST", path: "v1/compare", hasNoDryRun: true, timeoutMs: 24 * 3_600_000, label: "Compare the replicas",
+  question: "Compare the replicas?",
+  consequence: "Each node reads its whole state, which can take minutes. A node that differs from the majority stops serving.",
+};
+
+/** The members that the page does not offer to remove, because a panel needs them. @type {Set<string>} */
+const neededMembers = new Set();
 /** @type {Action | undefined} */
 let shownAction;
 let outcomeTimer = 0;
@@ -49,7 +58,7 @@ function actionsFor({ id, role, votes }, report) {
       question: `Take a snapshot on node ${id}?`,
       consequence: "The node saves its state. Its log keeps all entries that its settings require.",
     },
-    {
+    !neededMembers.has(id) && {
       ...members, body: { remove: [id] }, isPermanent: true, label: "Remove from the cluster",
       question: `Remove node ${id}?`,
       consequence: "The node stops, and its id and its data folder cannot be used again."
@@ -100,10 +109,20 @@ async function askToConfirm(action, { tolerance }) {
     show("effect", ...describeTolerance(result.before ?? tolerance, result.after ?? tolerance),
       result.summary ? element("p", { class: result.preferred ? "warn" : "" }, result.summary) : "");
     confirmButton.disabled = false;
+    if (document.body.classList.contains("stale")) expireConfirmation();
   } catch (error) {
     const text = `${describeError(/** @type {RequestError} */ (error))} Nothing has changed.`;
     if (shownAction === action) show("effect", element("p", { class: "bad" }, text));
   }
+}
+
+/** Withdraws a confirmation that still waits for the user, because the page has lost its node. */
+function expireConfirmation() {
+  if (!confirmDialog.open || confirmButton.disabled) return;
+  confirmButton.disabled = true;
+  byId("cancel").focus();
+  const text = "The page has lost its node, so these figures are old. Close this, and try again when the node is back.";
+  byId("effect").prepend(element("p", { class: "bad" }, text));
 }
 
 /**
@@ -139,7 +158,7 @@ async function perform(action) {
   show("effect", element("p", { class: "muted" }, "In progress. It continues if you close this."));
   const isShown = () => shownAction === action && confirmDialog.open;
   try {
-    const { summary } = await request(action.method, action.path, action.body);
+    const { summary } = await request(action.method, action.path, action.body, {}, action.timeoutMs);
     if (isShown()) confirmDialog.close();
     showOutcome(summary);
   } catch (caught) {

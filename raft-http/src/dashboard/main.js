@@ -84,7 +84,9 @@ function showReport(report) {
   document.body.className = "live";
   byId("login").hidden = true;
   for (const showPart of [showWarnings, showVoters, showDiagram, showTimeline, showStorage]) showPart(report);
-  showMembers(report, report.permissions?.includes("admin") ?? false);
+  const isAdmin = report.permissions?.includes("admin") ?? false;
+  showMembers(report, isAdmin);
+  byId("compare").hidden = !isAdmin;
 }
 
 /** @param {RequestError} error */
@@ -107,6 +109,7 @@ function showFailure({ problem }) {
   }
   show("connection", span("dot bad", connection));
   document.body.className = latestReport ? "stale" : "";
+  expireConfirmation();
   // An open form stays while the node restarts, because the user may be typing.
   if (needsToken && byId("login").hidden) {
     byId("login").hidden = false;
@@ -178,6 +181,7 @@ byId("theme").onclick = () => {
   style.colorScheme = isDark ? "light" : "dark";
   withStorage(storage => storage.setItem(THEME_KEY, style.colorScheme), "localStorage");
 };
+byId("compare").onclick = () => latestReport && askToConfirm({ ...COMPARISON }, latestReport);
 byId("pause").onclick = toggleLogPause;
 byId("cancel").onclick = () => confirmDialog.close();
 byId("members").onclick = ({ target }) => {

@@ -88,8 +88,9 @@ function showMembers(report, hasActions) {
     const isOld = age > OLD_MS && member.disk_sync_ms !== null;
     const button = { class: "more", "aria-label": `Actions for node ${id}`, "aria-haspopup": "dialog" };
     const labels = Object.entries(member.labels).filter(([name]) => name !== "url").map(it => it.join("=")).join(" ");
-    const address = element("span", { class: "address mono muted", title: labels },
-      member.address, labels ? element("br") : "", labels);
+    const [, host = member.address, port = ""] = member.address.match(/^(.*)(:\d+)$/) ?? [];
+    const address = element("span", { class: "address mono muted", title: `${member.address} ${labels}`.trim() },
+      span("host", host), span("port", port), labels ? span("labels", labels) : "");
     return element("tr", { "data-node": id },
       element("th", { scope: "row" },
         span("who", span(`id ${classesOf(member)}`, id), address)),
