@@ -62,8 +62,8 @@ pub(crate) use replica::{RecoverError, Replica};
 pub(crate) use system_watch::SystemWatch;
 pub(crate) use task_thread::TaskThread;
 pub(crate) use timer_watch::TimerProblem;
-pub(crate) use waiters::WaitFor;
 use waiters::Waiters;
+pub(crate) use waiters::{WaitFor, reserve_place};
 
 /// The maximum total size of the applied entries that are kept in memory for subscribers, in bytes.
 const MAX_RECENT_BYTES: usize = 8 << 20;
@@ -305,6 +305,7 @@ impl Delivery {
         {
             self.waiters.remove_abandoned();
             self.subscriptions.remove_abandoned();
+            self.subscriptions.record_confirmations();
             self.update_metrics();
             self.update_stall_warning(now);
         }

@@ -80,6 +80,17 @@ impl Subscriptions {
         self.tasks.shrink_to(2 * self.tasks.len());
     }
 
+    /// Moves the positions of workers to the last update that each has handled.
+    pub(super) fn record_confirmations(&self) {
+        for subscriber in self
+            .tasks
+            .iter()
+            .filter_map(|task| task.subscriber.upgrade())
+        {
+            subscriber.record_confirmation();
+        }
+    }
+
     pub(super) fn end_all(&mut self) {
         for task in self.tasks.drain(..) {
             task.end_if(|_| Some(SubscriptionEnd::NodeEnded));

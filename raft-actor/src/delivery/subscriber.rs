@@ -108,6 +108,14 @@ impl SubscriberState {
         }
     }
 
+    /// Moves the position into the current batch, if the reader of a stream has confirmed a part of it.
+    pub(super) fn record_confirmation(&self) {
+        let confirmed = self.control.confirmed();
+        if confirmed > self.position() {
+            self.set_position(confirmed);
+        }
+    }
+
     /// Sends the events of the entries up to `last`. An empty batch counts as handled at once.
     pub(super) fn send_batch(
         &self,
@@ -178,7 +186,7 @@ impl SubscriberState {
         let cursor = cursor.as_ref()?;
         let position = self.position();
 
-        // The position of a stream moves only at the end of a batch.
+        // Without confirmations, the position of a stream moves only at the end of a batch.
         let received = self.control.received();
         let left_over = cursor
             .unhandled_event
@@ -218,10 +226,7 @@ impl SubscriberState {
     /// subscription's task must not continue afterwards. Only the first `reason` is kept.
     pub(super) fn end(&self, reason: SubscriptionEnd) {
         let _ = tokio::task::unconstrained(self.wait_until_handled()).now_or_never();
-        let confirmed = self.control.confirmed();
-        if confirmed > self.position() {
-            self.set_position(confirmed);
-        }
+        self.record_confirmation();
 
         if reason == SubscriptionEnd::SubscriberGone && self.has_cursor() && self.has_unfinished() {
             self.was_cursor_interrupted.set(true);

@@ -5,10 +5,12 @@
 //! - After the last change, every condition is checked. Changes that follow each other quickly can share one check.
 //! - The checks take about a quarter of the thread's time at most, so that commands keep their rate.
 //!
-//! Limit: [`MAX_WAITERS`]. Further callers receive `Busy`.
+//! Limit: [`MAX_WAITERS`]. Further callers receive `Busy` from [`reserve_place`], without any work for this thread.
 
 use std::collections::VecDeque;
 use std::marker::PhantomData;
+use std::mem::DropGuard;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
@@ -28,6 +30,21 @@ const TIME_SLICE: Duration = Duration::from_millis(1);
 const PAUSE_FACTOR: u32 = 3;
 
 type Answer<R> = Result<ReadValue<R>, ReadError>;
+
+/// Counts a caller in `count` until the result is dropped.
+///
+/// # Errors
+/// [`MAX_WAITERS`] callers are already waiting.
+pub(crate) fn reserve_place(count: &AtomicUsize) -> Result<impl Sized, ReadError> {
+    let increment = |count| (count < MAX_WAITERS).then_some(count + 1);
+    count
+        .try_update(Ordering::Relaxed, Ordering::Relaxed, increment)
+        .map_err(|_| ReadError::Busy)?;
+
+    Ok(DropGuard::new(count, |count| {
+        count.fetch_sub(1, Ordering::Relaxed);
+    }))
+}
 
 /// A caller that waits for a condition. If it is dropped, the caller waits for the end of the node.
 #[derive(Message)]
@@ -63,7 +80,6 @@ trait Condition: Send {
     fn is_waiting(&self) -> bool;
     /// Answers the caller if `state` meets the condition.
     fn check(&mut self, state: ReadState<'_>);
-    fn refuse(&mut self, error: ReadError);
 }
 
 struct TypedCondition<S, R, F> {
@@ -89,7 +105,7 @@ impl<S: 'static, R: Send, F: FnMut(&S) -> Option<R> + Send> Condition for TypedC
 
     fn check(&mut self, state: ReadState<'_>) {
         let Some(machine) = state.machine::<S>() else {
-            return self.refuse(ReadError::NoSuchMachine);
+            return self.answer(Err(ReadError::NoSuchMachine));
         };
 
         match call_catching_panic(|| (self.check)(machine)) {
@@ -97,12 +113,8 @@ impl<S: 'static, R: Send, F: FnMut(&S) -> Option<R> + Send> Condition for TypedC
             Ok(Some(value)) => {
                 self.answer(Ok(ReadValue::new(value, state.ledger.last_applied().index)))
             }
-            Err(message) => self.refuse(ReadError::Panicked(message)),
+            Err(message) => self.answer(Err(ReadError::Panicked(message))),
         }
-    }
-
-    fn refuse(&mut self, error: ReadError) {
-        self.answer(Err(error));
     }
 }
 
@@ -132,12 +144,10 @@ impl Waiters {
         self.queue.len()
     }
 
-    fn add(&mut self, mut waiter: WaitFor) {
-        if self.queue.len() >= MAX_WAITERS {
+    fn add(&mut self, waiter: WaitFor) {
+        // At least half of these callers have gone, so the scans take a constant time for each caller.
+        if self.queue.len() >= 2 * MAX_WAITERS {
             self.remove_abandoned();
-        }
-        if self.queue.len() >= MAX_WAITERS {
-            return waiter.condition.refuse(ReadError::Busy);
         }
 
         self.queue.push_front(waiter);

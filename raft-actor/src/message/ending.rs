@@ -23,7 +23,7 @@ pub(crate) struct SubscriptionControl {
     /// Notified when a caller begins to wait for `handled`.
     pub(crate) new_waiter: Arc<Notify>,
     has_actor: Arc<AtomicBool>,
-    /// The last entry that the reader of a stream has confirmed, or 0. It counts when the subscription ends.
+    /// The last entry that the reader of a stream has confirmed, or 0. The node reads it periodically, and at the end.
     confirmed: Arc<AtomicU64>,
     /// The entry of the last event that the reader of a stream with a cursor has received, or 0.
     received: Arc<AtomicU64>,

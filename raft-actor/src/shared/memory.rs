@@ -28,6 +28,8 @@ pub(crate) struct SharedMemory {
     pub(crate) watches: Watches,
     pub(crate) direct_reads: DirectReads,
     pub(crate) history_end: HistoryEnd,
+    /// The number of calls to [`Raft::wait_for`](crate::Raft::wait_for) that have not ended.
+    pub(crate) waiter_count: AtomicUsize,
     /// The size of the committed entries in memory that wait to be applied.
     unapplied_bytes: AtomicUsize,
     /// Committed entries up to this index were not kept in memory, and must be read from the log.

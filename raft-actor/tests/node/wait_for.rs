@@ -178,9 +178,18 @@ async fn the_number_of_waiting_calls_is_limited() {
         waiting.extend((0..1000).map(|_| wait_for_sum(&raft, 1, &checks)));
         wait_for_checks(&checks, 1000).await;
     }
-    let refused = in_time(wait_for_sum(&raft, 1, &Arc::default())).await;
-    assert_eq!(refused.unwrap(), Err(ReadError::Busy));
+    // The refusal is ready at once, so it has cost the node nothing.
+    let refused = raft.wait_for(|_: &Adder| Some(())).now_or_never();
+    assert_eq!(refused, Some(Err(ReadError::Busy)));
     assert!(pin!(select_all(&mut waiting)).now_or_never().is_none());
+
+    let cancelled = waiting.pop().unwrap();
+    cancelled.abort();
+    cancelled.await.unwrap_err();
+    in_time(wait_for_sum(&raft, 0, &Arc::default()))
+        .await
+        .unwrap()
+        .unwrap();
 
     cluster[1].add(1).await;
     for task in waiting {

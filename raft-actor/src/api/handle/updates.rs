@@ -143,7 +143,7 @@ impl<C> Updates<C> {
     ///
     /// The call ends when `handle` returns [`ControlFlow::Break`] or an error. The cursor is then on disk, so the program
     /// can exit. After an error or a shutdown, or if you drop the future, the next subscription begins with the unfinished
-    /// update. A crash can also repeat the updates before it.
+    /// update. A crash also repeats the updates of about the last half second.
     ///
     /// A node with a new disk can begin with [`Update::Snapshot`], so handle that too. If you spawn the worker, await its
     /// result, and write `async move`: the compiler cannot show that a closure which borrows is `Send`.

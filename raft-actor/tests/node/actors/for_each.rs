@@ -223,3 +223,49 @@ impl Handler<Delivered> for Slow {
         Box::pin(tokio::time::sleep(Duration::from_millis(30)))
     }
 }
+
+#[actix::test]
+async fn a_crash_repeats_only_the_update_that_the_worker_has_not_finished() {
+    let runs = run_three_times(async |raft| {
+        let (sender, mut received) = tokio::sync::mpsc::unbounded_channel();
+        let updates = raft.updates(cursor()).await.unwrap();
+        let mut count = 0;
+        // This worker hangs at its third command, in the middle of a batch.
+        actix::spawn(updates.for_each_applied(async move |update| {
+            if let Update::Command { command, at, .. } = update {
+                sender.send((command, at.index))?;
+                count += 1;
+                if count == 3 {
+                    pending::<()>().await;
+                }
+            }
+            anyhow::Ok(ControlFlow::Continue(()))
+        }));
+
+        let mut numbers = Vec::new();
+        let mut handled = LogIndex::ZERO;
+        while numbers.len() < 3 && numbers.last() != Some(&6) {
+            let (number, index) = in_time(received.recv()).await.unwrap();
+            numbers.push(number);
+            handled = index.prev();
+        }
+
+        let raft = raft.raft();
+        wait_until("the cursor", async || {
+            raft.cursors()
+                .await
+                .unwrap()
+                .iter()
+                .any(|it| it.position >= handled)
+        })
+        .await;
+        // Closing any cursor saves all of them.
+        raft.updates(Position::Cursor("other".into()))
+            .await
+            .unwrap()
+            .close()
+            .await;
+        numbers
+    });
+    assert_eq!(runs.await, [&[1, 2, 3][..], &[3, 4, 5], &[5, 6]]);
+}

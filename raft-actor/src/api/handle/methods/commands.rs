@@ -5,7 +5,7 @@ use std::time::Duration;
 use actix::Addr;
 
 use crate::api::proposals::QueueBatch;
-use crate::delivery::WaitFor;
+use crate::delivery::{WaitFor, reserve_place};
 use crate::errors::UnknownCause;
 use crate::machine::codec;
 use crate::message::IdSource;
@@ -177,6 +177,10 @@ impl Raft {
         &self,
         condition: impl FnMut(&S) -> Option<R> + Send + 'static,
     ) -> Result<ReadValue<R>, ReadError> {
+        let memory = &self.shared.memory;
+        let _place =
+            reserve_place(&memory.waiter_count).inspect_err(|_| memory.stop_failures.record())?;
+
         let read_index = loop {
             match self.read_index().await {
                 Err(ReadError::TimedOut { .. } | ReadError::Outvoted) => {}
@@ -193,7 +197,7 @@ impl Raft {
             Ok(result) = answer => result,
             end = self.ended() => Err(end.map_or_else(ReadError::Failed, |()| ReadError::NodeEnded)),
         };
-        result.inspect_err(|_| self.shared.memory.stop_failures.record())
+        result.inspect_err(|_| memory.stop_failures.record())
     }
 
     /// Returns the node's [`Config::propose_timeout`](crate::Config::propose_timeout).
