@@ -120,10 +120,11 @@ pub fn raise_open_files_limit() {
 /// | code | meaning |
 /// |---|---|
 /// | 1 | The node or the program has failed, and a restart can help. That includes a full disk, an address that the machine does not have yet, a host name that does not resolve yet, and a certificate that is not valid yet. |
-/// | 2 | The node cannot start, or the cluster refuses it. Correct the cause before a restart. |
+/// | 2 | The node cannot start, the cluster refuses it, or the other nodes have lost committed entries. Correct the cause before a restart. |
 /// | 3 | The node was removed from the cluster. |
 pub fn exit_code(error: &(dyn Error + 'static)) -> ExitCode {
-    use NodeFailure::{LostAcknowledged, OldCopy, Refused, Removed};
+    use NodeFailure::{LostAcknowledged, OldCopy, Refused, Removed, Violation};
+    use raft_core::Violation::CommittedConflict;
 
     let start = error
         .downcast_ref::<StartError>()
@@ -137,6 +138,7 @@ pub fn exit_code(error: &(dyn Error + 'static)) -> ExitCode {
         (Some(_), _) | (_, Some(Refused { .. } | LostAcknowledged { .. } | OldCopy { .. })) => {
             2.into()
         }
+        (_, Some(Violation(CommittedConflict { .. }))) => 2.into(),
         _ if error.is::<ConfigArgsError>() => 2.into(),
         _ => error.source().map_or(ExitCode::FAILURE, exit_code),
     }

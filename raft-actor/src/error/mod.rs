@@ -517,7 +517,7 @@ pub enum NodeFailure {
         count: usize,
     },
     /// A safety rule of Raft was violated, because a disk, another node or this node's software is faulty.
-    #[error("protocol violation: {0}")]
+    #[error("{}", describe_violation(.0))]
     Violation(#[from] Violation),
     /// A majority of the other nodes refuses this node permanently, and this node has not known a leader since it was
     /// started. It probably has the wrong data folder, id or list of peers.
@@ -681,3 +681,15 @@ impl From<StorageError> for NodeFailure {
 #[error("the node has ended")]
 #[non_exhaustive]
 pub struct NodeEnded;
+
+fn describe_violation(violation: &Violation) -> String {
+    match violation {
+        Violation::CommittedConflict { .. } => format!(
+            "the other nodes have lost committed entries, as they do if their volumes return from older snapshots: {violation}. \
+             Keep this node's data folder, because only it may have those entries. To continue without them, move the folder \
+             away, and let this node join again. To keep them instead, and lose what the others have written since, stop all \
+             nodes, and run `raftctl recover` on this folder"
+        ),
+        _ => format!("protocol violation: {violation}"),
+    }
+}

@@ -7,7 +7,9 @@ use std::time::Duration;
 use raft_actor::members::{ChangeMembership, Role};
 use raft_actor::{Config, NodeFailure, Propose, RaftActor, Shutdown, WaitForEnd};
 
-use crate::support::{Host, LIMIT, Node, Proxy, Requests, copy_folder, free_address, in_time};
+use crate::support::{
+    Cluster, Host, LIMIT, Node, Proxy, Requests, copy_folder, free_address, in_time,
+};
 
 /// The first node of a cluster. Its data folder is named `current`, and the folder `old` is an earlier copy.
 struct FirstNode {
@@ -182,4 +184,50 @@ async fn the_only_voter_leads_despite_a_demoted_node() {
     let one = hosts[0].lead().await;
     one.commit("alone again").await;
     second.commit("and asked by the other").await;
+}
+
+#[actix::test]
+async fn a_node_with_newer_data_than_the_majority_stops_and_names_the_way_out() {
+    let mut cluster = Cluster::adders(3).with_folders().start();
+    let old_folder = |cluster: &Cluster, id| cluster.data_dir(id).with_extension("old");
+    cluster[3].add(1).await;
+    cluster.shut_down().await;
+    for id in [1, 2] {
+        copy_folder(&cluster.data_dir(id), &old_folder(&cluster, id)).unwrap();
+    }
+
+    cluster = cluster.start();
+    for _ in 0..20 {
+        cluster[3].add(1).await;
+    }
+    let newest_term = cluster[3].status().await.term;
+    cluster.shut_down().await;
+    for id in [1, 2] {
+        std::fs::remove_dir_all(cluster.data_dir(id)).unwrap();
+        std::fs::rename(old_folder(&cluster, id), cluster.data_dir(id)).unwrap();
+    }
+
+    // The two nodes write other entries, in terms that the third has not seen.
+    cluster.spawn(1);
+    cluster.spawn(2);
+    for _ in 0..newest_term.0 {
+        cluster[1].add(1).await;
+        cluster.restart(1).await;
+        cluster.restart(2).await;
+    }
+    cluster[1].add(1).await;
+
+    cluster.spawn(3);
+    let failure = in_time(cluster[3].ask(WaitForEnd)).await.unwrap_err();
+    let text = failure.to_string();
+    assert!(
+        text.starts_with("the other nodes have lost committed entries"),
+        "{text}"
+    );
+    assert!(
+        text.contains("join again") && text.contains("raftctl recover"),
+        "{text}"
+    );
+    #[cfg(feature = "cli")]
+    assert_eq!(raft_actor::service::exit_code(&failure), 2.into());
 }
