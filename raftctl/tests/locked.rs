@@ -48,6 +48,10 @@ impl DiskStateMachine for Empty {
         Err("this test takes no snapshot".into())
     }
 
+    fn fingerprint(&self) -> Result<Option<raft_actor::FingerprintWriter>, Fatal> {
+        Ok(None)
+    }
+
     fn restore(_: &Path, _: u32, _: &mut dyn Read) -> Result<(), Fatal> {
         Ok(())
     }

@@ -88,9 +88,9 @@ pub trait DiskStateMachine: Sized + Send + 'static {
 
     /// Returns a function that hashes the whole state; see [`StateMachine::fingerprint`](crate::StateMachine::fingerprint).
     /// Leave out the [records](Record), and anything else that depends on where transactions end.
-    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
-        Ok(None)
-    }
+    ///
+    /// With `Ok(None)`, the nodes compare only their responses, so nothing notices a database that was edited.
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal>;
 
     /// Returns how many bytes of free disk space a [snapshot](Self::snapshot) needs. `database_bytes` is the size of
     /// the files in the database's folder. Count what the snapshot writes, and any temporary copy. The default is twice

@@ -9,6 +9,7 @@ mod case;
 mod delayed_switch;
 mod findings;
 mod losses;
+mod order;
 mod replica;
 mod rules;
 
@@ -107,6 +108,7 @@ where
             view: Box::new(view),
             invariants: Vec::new(),
             old: None,
+            view_ignores_order: false,
         },
         random_command: Box::new(random_command),
         seed_count: if is_database {
@@ -120,7 +122,8 @@ where
 }
 
 /// Like [`check`], but with the [fingerprint](StateMachine::fingerprint) as the view. So it also finds a fingerprint
-/// that differs between correct replicas. A failure shows the hash of each part, and no values.
+/// that differs between correct replicas. A failure shows the hash of each part, and no values. A fingerprint ignores the
+/// order of lists, so this check compares those in the replicas' snapshots.
 ///
 /// The test fails if the state machine has no fingerprint.
 pub fn check_by_fingerprint<'a, M>(
@@ -130,7 +133,7 @@ pub fn check_by_fingerprint<'a, M>(
 where
     M: StateMachine<Command: Debug, Response: Debug>,
 {
-    check(new_machine, random_command, |machine| {
+    let mut check = check(new_machine, random_command, |machine| {
         let writer = machine
             .fingerprint()
             .expect("`fingerprint` has failed")
@@ -138,7 +141,9 @@ where
                 "the state machine has no fingerprint: implement it, or use `check` with a view",
             );
         Fingerprint::compute(writer, None, None).expect("`fingerprint` has failed")
-    })
+    });
+    check.subject.view_ignores_order = true;
+    check
 }
 
 /// A test of a state machine `M` with the view `V`. [`check`] creates it.

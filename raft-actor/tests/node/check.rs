@@ -1,6 +1,7 @@
 //! `testing::check`, with one state machine for each mistake that it must find.
 
 mod delayed_switch;
+mod order;
 mod rare;
 
 use std::collections::{BTreeMap, HashMap};
@@ -272,6 +273,10 @@ impl DiskStateMachine for SumFile {
 
     fn snapshot(&self) -> Result<SnapshotWriter, Fatal> {
         Ok(write_snapshot(&self.read().0))
+    }
+
+    fn fingerprint(&self) -> Result<Option<raft_actor::FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 
     fn restore(empty: &Path, _: u32, from: &mut dyn io::Read) -> Result<(), Fatal> {

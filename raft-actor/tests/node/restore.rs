@@ -221,6 +221,10 @@ impl DiskStateMachine for Limited {
         self.0.snapshot()
     }
 
+    fn fingerprint(&self) -> Result<Option<raft_actor::FingerprintWriter>, Fatal> {
+        Ok(None)
+    }
+
     fn restore(empty: &Path, version: u32, from: &mut dyn std::io::Read) -> Result<(), Fatal> {
         FileDb::<0>::restore(empty, version, from)
     }

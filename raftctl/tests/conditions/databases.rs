@@ -113,6 +113,10 @@ where
         SNAPSHOT_BYTES
     }
 
+    fn fingerprint(&self) -> Result<Option<raft_actor::FingerprintWriter>, Fatal> {
+        Ok(None)
+    }
+
     fn restore(_: &Path, _: u32, _: &mut dyn Read) -> Result<(), Fatal> {
         Err("these tests restore no snapshot".into())
     }

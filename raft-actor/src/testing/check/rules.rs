@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 
 use super::case::{Log, MAX_COMMANDS, Step};
 use super::replica::{End, Snapshot, TestReplica};
-use super::{NewMachine, OldRelease, Rule, losses};
+use super::{NewMachine, OldRelease, Rule, losses, order};
 use crate::StateMachine;
 use crate::delivery::TimerProblem;
 use crate::ledger::MachineResponse;
@@ -32,6 +32,7 @@ pub(super) struct Subject<'a, M, V> {
     pub(super) view: Box<Getter<'a, M, V>>,
     pub(super) invariants: Vec<Box<Getter<'a, M, bool>>>,
     pub(super) old: Option<OldRelease<'a>>,
+    pub(super) view_ignores_order: bool,
 }
 
 type Getter<'a, M, T> = dyn Fn(&M) -> T + 'a;
@@ -239,7 +240,12 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         if is_first_failure && compare().is_ok() {
             return result.map_err(|violation| Rule::Deterministic.broken()(violation.details));
         }
-        result
+        result?;
+
+        if self.view_ignores_order && wanted.is_none_or(|rule| rule == Rule::Deterministic) {
+            order::test_lists(&self.new_machine, log)?;
+        }
+        Ok(())
     }
 
     /// Applies the log to a new replica.

@@ -171,6 +171,10 @@ impl<const VERSION: u32> DiskStateMachine for FileDb<VERSION> {
             .map_err(std::io::Error::other)
     }
 
+    fn fingerprint(&self) -> Result<Option<raft_actor::FingerprintWriter>, Fatal> {
+        Ok(None)
+    }
+
     fn restore(empty: &Path, _: u32, from: &mut dyn Read) -> Result<(), Fatal> {
         let content = (
             read_snapshot::<Account>(from)?,
