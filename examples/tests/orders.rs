@@ -94,6 +94,30 @@ mod needs_mount {
 
     #[test]
     #[ignore = "needs root on Linux, to mount"]
+    fn a_forgotten_join_over_blobs_is_refused_on_a_disk_of_4_gib() {
+        let mut cluster = new_cluster();
+        let script =
+            r#"mkdir -p data && mount -t tmpfs -o size=4G,mode=700 tmpfs data && exec "$0" "$@""#;
+        cluster[0]
+            .args(["--data=data"])
+            .wrap(["unshare", "--mount", "sh", "-c", script]);
+        let node = start(&mut cluster[0]);
+        write(
+            node,
+            "CREATE TABLE files AS SELECT zeroblob(16000000) AS content",
+        );
+
+        let join = format!(
+            "INSERT INTO files SELECT content FROM files, {}",
+            numbers(1000)
+        );
+        let error = post(node, "/v1/sql/write", &json!({ "sql": join })).unwrap_err();
+        assert!(error.contains("the limit on disk space"), "{error}");
+        write(node, "INSERT INTO orders (item) VALUES ('tea')");
+    }
+
+    #[test]
+    #[ignore = "needs root on Linux, to mount"]
     fn a_sort_leaves_disk_space_for_writes() {
         let mut cluster = new_cluster();
         let script =

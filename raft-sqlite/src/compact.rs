@@ -58,15 +58,14 @@ fn write_copy(
     reserved_bytes: usize,
     is_cancelled: &IsCancelled,
 ) -> Result<OwnedConnection, Fatal> {
-    let open = |file, flags| -> Result<OwnedConnection, Fatal> {
-        let mut db = ffi::open(file, flags)?;
+    let prepare = |mut db: OwnedConnection| -> Result<OwnedConnection, Fatal> {
         (pool.setup)(&db)?;
 
         let is_cancelled = Arc::clone(is_cancelled);
         db.progress_handler(STEPS_PER_CANCELLATION_CHECK, Some(move || is_cancelled()))?;
         Ok(db)
     };
-    let original = || open(&pool.file, OpenFlags::SQLITE_OPEN_READ_ONLY);
+    let original = || prepare(pool.connect(OpenFlags::SQLITE_OPEN_READ_ONLY)?);
 
     // The copy would hide damage.
     damage::check(&*original()?)?;
@@ -77,7 +76,7 @@ fn write_copy(
     ffi::reserve_bytes(&original, reserved_bytes);
     original.execute("VACUUM INTO ?1", [path])?;
 
-    let copy = open(to, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+    let copy = prepare(ffi::open(to, OpenFlags::SQLITE_OPEN_READ_WRITE)?)?;
     restore_schema(&copy, &rows)?;
     if schema_rows(&copy)? != rows
         || !fingerprint::of(&copy)?.has_same_rows(&fingerprint::of(&original)?)

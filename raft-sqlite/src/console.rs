@@ -14,6 +14,7 @@ use serde_bytes::ByteBuf;
 
 use self::script::Script;
 use crate::machine::setup_for_reads;
+use crate::memory::{self, Budget};
 use crate::statement::check_text;
 use crate::tokens::{check_line_ends, tokens};
 use crate::writer::MAX_VALUE_BYTES;
@@ -40,8 +41,15 @@ async fn query<A: Application>(
 ) -> Result<Table, SqlError> {
     let db = Db::<A>::for_operator(raft, consistency);
     let read = db.read(move |db| {
+        let budget = Budget::of(db)?;
         let limit = db.set_limit(Limit::SQLITE_LIMIT_LENGTH, MAX_VALUE_BYTES)?;
-        let table = read_table(db, &sql, encode);
+        let table = memory::limit(Some(budget), || match read_table(db, &sql, encode) {
+            Err(_) if memory::is_exceeded() => Err(Error::refuse(format!(
+                "the query needs too much memory, so check its joins. {}",
+                memory::TOO_MUCH
+            ))),
+            table => table,
+        });
         db.set_limit(Limit::SQLITE_LIMIT_LENGTH, limit)?;
         table
     });

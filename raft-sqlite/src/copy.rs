@@ -25,9 +25,8 @@ const PAGES_PER_STEP: i32 = 256;
 /// With the 8 KiB of [`io::copy`], the system calls would take longer than the copying.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Opens a database for reading. The connection keeps seeing the current state.
-pub(crate) fn open_pinned(file: &Path) -> rusqlite::Result<OwnedConnection> {
-    let db = ffi::open(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+/// Makes a connection keep seeing the current state.
+pub(crate) fn pin(db: OwnedConnection) -> rusqlite::Result<OwnedConnection> {
     stack::run(|| db.execute_batch("BEGIN; SELECT 1 FROM sqlite_schema LIMIT 0"))?;
     Ok(db)
 }
@@ -47,11 +46,11 @@ impl Copy {
     /// Copies the database of `pinned`. With checksums, that connection must not be used again.
     fn new(pinned: &Connection, folder: &Path, has_checksums: bool) -> Result<Self, Fatal> {
         let file = NamedTempFile::new_in(folder)?;
-        let mut db = ffi::open_as(
-            file.path(),
-            OpenFlags::SQLITE_OPEN_READ_WRITE,
+        let checks = ffi::Checks {
             has_checksums,
-        )?;
+            frames: None,
+        };
+        let mut db = ffi::open_as(file.path(), OpenFlags::SQLITE_OPEN_READ_WRITE, checks)?;
         // With exclusive locking, SQLite creates no further files, even if the source uses a WAL.
         db.execute_batch(
             "PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF",
@@ -170,7 +169,7 @@ pub(crate) fn write_snapshot(
 
 /// Returns a checked copy of the database, without what belongs to its cluster.
 pub(crate) fn prepare_export(pool: &Pool) -> Result<NamedTempFile, Fatal> {
-    let mut copy = Copy::of_node(open_pinned(&pool.file)?, pool, &pool.temporary_folder)?;
+    let mut copy = Copy::of_node(pool.connect_pinned()?, pool, &pool.temporary_folder)?;
     if let Some(finding) = copy.find_damage(pool.setup)? {
         return Err(finding);
     }
@@ -212,7 +211,8 @@ pub(crate) fn write_backup(
     };
 
     let written = write_new_file(file, |folder| {
-        let (finding, copy) = open_pinned(&pool.file)
+        let (finding, copy) = pool
+            .connect_pinned()
             .map_err(Fatal::from)
             .and_then(|pinned| Copy::of_node(pinned, pool, folder))
             .and_then(|mut copy| Ok((copy.find_damage(pool.setup)?, copy)))
@@ -368,7 +368,7 @@ fn record_applied(db: &Connection, applied: &[Migration]) -> rusqlite::Result<()
 }
 
 fn copy_existing(database: &Path, folder: &Path) -> Result<Copy, Fatal> {
-    let error = match open_pinned(database) {
+    let error = match ffi::open(database, OpenFlags::SQLITE_OPEN_READ_ONLY).and_then(pin) {
         Ok(pinned) => return Copy::new(&pinned, folder, false),
         Err(error) => error,
     };

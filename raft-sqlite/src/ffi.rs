@@ -1,25 +1,30 @@
-//! The parts of SQLite's C interface that rusqlite does not offer. This is the only module with unsafe code.
+//! The parts of SQLite's C interface that rusqlite does not offer. Only this module and its submodules have unsafe code.
 //!
-//! It provides a VFS that differs from the default one in five ways: a command sees the replicated clock, writes are
-//! counted, pages can have [checksums](checksum), a thread can sync its writes in parts, and temporary files are in the
-//! database's folder, where those of reads [leave some space](read_space).
+//! It provides a VFS that differs from the default one in six ways: a command sees the replicated clock, writes are
+//! counted, pages can have [checksums](checksum), a node's WAL is [verified](wal_file), a thread can sync its writes in parts, and
+//! temporary files are in the database's folder, where those of reads [leave some space](read_space).
 //!
-//! Invariant: SQLite's error log and its conversion to local time are global. The callbacks here change their behaviour
-//! only on a thread that runs a command, so other users of SQLite in the process are not affected.
+//! Invariant: SQLite's error log, its [allocator] and its conversion to local time are global. The callbacks here change their
+//! behaviour only on a thread that runs this crate's SQL, so other users of SQLite in the process are not affected.
 
 #![allow(unsafe_code)]
+
+mod allocator;
+mod wal_file;
 
 use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::path::{Path, PathBuf};
 use std::ptr;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 use rusqlite::{Connection, OpenFlags};
 
+use crate::limits::FileWrite;
 use crate::stack::OwnedConnection;
+use crate::wal::frames::Frames;
 use crate::{checksum, damage, guard, read_space, wal};
 
 const VFS_NAME: &CStr = c"raft-actor-sqlite";
@@ -32,12 +37,20 @@ thread_local! {
     static TEMPORARY_FOLDER: RefCell<PathBuf> = RefCell::default();
     /// The bytes that this thread has written since its last sync, while it runs [`sync_while_writing`].
     static UNSYNCED_BYTES: Cell<Option<u64>> = const { Cell::new(None) };
-    /// Whether the database that this thread is opening has checksums.
-    static OPENS_WITH_CHECKSUMS: Cell<bool> = const { Cell::new(false) };
+    /// The checks of the database that this thread is opening.
+    static OPENING: RefCell<Checks> = RefCell::default();
     /// The number of damaged pages that this thread has read, while it runs [`copy_damaged_pages`].
     static COPIED_DAMAGE: Cell<Option<u64>> = const { Cell::new(None) };
     /// SQLite passes a page as constant, so this copy gets the checksum.
     static PAGE: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+}
+
+/// What the VFS verifies in a database.
+#[derive(Clone, Default)]
+pub(crate) struct Checks {
+    pub(crate) has_checksums: bool,
+    /// Only a node's own database has them.
+    pub(crate) frames: Option<Arc<Frames>>,
 }
 
 /// The copy of the default VFS, and the original.
@@ -47,7 +60,7 @@ struct Vfs {
     base: *mut sqlite3_vfs,
 }
 
-/// The data that this VFS stores for each open file, after the data of the default VFS. All zeros is a valid value.
+/// The data that this VFS stores for each open file, after the data of the default VFS.
 #[repr(C)]
 struct FileData {
     /// A copy of the file's methods, some of which are replaced. The file points to this copy.
@@ -57,7 +70,22 @@ struct FileData {
     name: [u8; 1024],
     /// Whether this is a temporary file of a read.
     is_limited: bool,
-    has_checksums: bool,
+    /// See [`FileWrite`].
+    number: u64,
+    is_journal: bool,
+    /// Set for a node's database and for its WAL, until the file is closed.
+    frames: Option<Arc<Frames>>,
+    /// The file that this database has last opened as its WAL.
+    wal: Cell<*mut sqlite3_file>,
+    /// Unless this is `SQLITE_OK`, all writes fail with it.
+    write_error: Cell<c_int>,
+}
+
+/// # Safety
+/// `file` must be a file of this VFS, and must stay open while the result is used.
+unsafe fn data_of<'a>(file: *mut sqlite3_file) -> &'a FileData {
+    // SAFETY: `open_file` lets `pMethods` point to the file's data.
+    unsafe { &*(*file).pMethods.cast() }
 }
 
 /// Sets the folder in which connections create their temporary files while this thread uses them.
@@ -94,14 +122,18 @@ pub(crate) fn open(path: &Path, flags: OpenFlags) -> rusqlite::Result<OwnedConne
         let code = ffi::Error::new(ffi::SQLITE_CANTOPEN);
         rusqlite::Error::SqliteFailure(code, Some(error.to_string()))
     })?;
-    open_as(path, flags, has_checksums)
+    let checks = Checks {
+        has_checksums,
+        frames: None,
+    };
+    open_as(path, flags, checks)
 }
 
-/// Like [`open`], for a file that has no marker to say whether it has checksums.
+/// Like [`open`], but does not look for the marker of the checksums.
 pub(crate) fn open_as(
     path: &Path,
     flags: OpenFlags,
-    has_checksums: bool,
+    checks: Checks,
 ) -> rusqlite::Result<OwnedConnection> {
     static INSTALLED: OnceLock<c_int> = OnceLock::new();
     match *INSTALLED.get_or_init(install) {
@@ -113,13 +145,13 @@ pub(crate) fn open_as(
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
 
     // SQLite opens the main file at once. The files that it opens later, as in `VACUUM INTO`, have no checksums.
-    OPENS_WITH_CHECKSUMS.set(has_checksums);
+    OPENING.set(checks);
     let db = Connection::open_with_flags_and_vfs(
         path,
         flags | OpenFlags::SQLITE_OPEN_NO_MUTEX,
         VFS_NAME,
     );
-    OPENS_WITH_CHECKSUMS.set(false);
+    OPENING.take();
     db.map(OwnedConnection::new)
 }
 
@@ -151,12 +183,9 @@ fn data_offset(base: &sqlite3_vfs) -> usize {
     (base.szOsFile as usize).next_multiple_of(align_of::<FileData>())
 }
 
-/// Returns a new path for a temporary file, or `None` to let SQLite choose one.
-fn temporary_path() -> Option<String> {
-    static NEXT: AtomicU64 = AtomicU64::new(0);
+/// Returns the path for the temporary file with this number, or `None` to let SQLite choose one.
+fn temporary_path(number: u64) -> Option<String> {
     let process = std::process::id();
-    let number = NEXT.fetch_add(1, Ordering::Relaxed);
-
     let folder = temporary_folder();
     if folder.is_empty() {
         return None;
@@ -173,17 +202,22 @@ unsafe extern "C" fn open_file(
     flags: c_int,
     out_flags: *mut c_int,
 ) -> c_int {
+    static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
+
     // SAFETY: `vfs` is the `Vfs` from `install`. SQLite allocates `szOsFile` bytes for `file`, aligned to 8, and does not
-    // move them until it has closed the file. The default VFS uses only the bytes before `data_offset`.
+    // move them until it has closed the file. The default VFS uses only the bytes before `data_offset`. All zeros is
+    // a valid value for each field except `frames`.
     unsafe {
         let base = (*vfs.cast::<Vfs>()).base;
         let data = file.byte_add(data_offset(&*base)).cast::<FileData>();
         data.write_bytes(0, 1);
         (*data).is_limited = name.is_null() && read_space::is_limited();
-        (*data).has_checksums = flags & ffi::SQLITE_OPEN_MAIN_DB != 0 && OPENS_WITH_CHECKSUMS.get();
+        (*data).number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
+        (*data).is_journal = flags & ffi::SQLITE_OPEN_SUBJOURNAL != 0;
+        (&raw mut (*data).frames).write(None);
 
         if name.is_null()
-            && let Some(path) = temporary_path()
+            && let Some(path) = temporary_path((*data).number)
             && path.len() + 2 * NAME_PADDING <= (*data).name.len()
         {
             let start = (&raw mut (*data).name).cast::<u8>().add(NAME_PADDING);
@@ -196,25 +230,70 @@ unsafe extern "C" fn open_file(
             None => ffi::SQLITE_ERROR,
         };
 
-        if let Some(methods) = (*file).pMethods.as_ref() {
-            (*data).base = methods;
-            (*data).methods = sqlite3_io_methods {
-                xWrite: Some(write_file),
-                ..*methods
-            };
-            if (*data).has_checksums {
-                (*data).methods.xRead = Some(read_checked);
-                (*data).methods.xWrite = Some(write_checked);
-                (*data).methods.xDeviceCharacteristics = Some(characteristics_of_checked);
-            }
-            if (*data).is_limited || (*data).has_checksums {
-                // From version 3 on, SQLite can map a file into memory, which bypasses `xRead` and `xWrite`.
-                (*data).methods.iVersion = methods.iVersion.min(2);
-            }
+        if !(*file).pMethods.is_null() {
+            replace_methods(file, &mut *data, name, flags);
             (*file).pMethods = data.cast();
         }
-
         code
+    }
+}
+
+/// Fills in the methods that a file of this kind needs.
+///
+/// # Safety
+/// The default VFS must have just opened `file` with `name` and `flags`.
+unsafe fn replace_methods(
+    file: *mut sqlite3_file,
+    data: &mut FileData,
+    name: *const c_char,
+    flags: c_int,
+) {
+    // SAFETY: The methods of an open file are valid.
+    unsafe {
+        data.base = (*file).pMethods;
+        data.methods = *data.base;
+    }
+    let methods = &mut data.methods;
+    methods.xClose = Some(close_file);
+    methods.xWrite = Some(write_file);
+
+    let mut has_checksums = false;
+    if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
+        let checks = OPENING.take();
+        has_checksums = checks.has_checksums;
+        data.frames = checks.frames;
+        if data.frames.is_some() {
+            methods.xFileControl = Some(wal_file::control_database);
+        }
+    } else if flags & ffi::SQLITE_OPEN_WAL != 0 {
+        // SAFETY: SQLite opens a WAL with the VFS of its database, and closes it before that database.
+        let database = unsafe { data_of(ffi::sqlite3_database_file_object(name)) };
+        database.wal.set(file);
+        data.frames.clone_from(&database.frames);
+        methods.xRead = Some(wal_file::read);
+        methods.xWrite = Some(wal_file::write);
+    }
+
+    if has_checksums {
+        methods.xRead = Some(read_checked);
+        methods.xWrite = Some(write_checked);
+        methods.xDeviceCharacteristics = Some(characteristics_of_checked);
+    }
+    if data.is_limited || has_checksums {
+        // From version 3 on, SQLite can map a file into memory, which bypasses `xRead` and `xWrite`.
+        methods.iVersion = methods.iVersion.min(2);
+    }
+}
+
+unsafe extern "C" fn close_file(file: *mut sqlite3_file) -> c_int {
+    // SAFETY: Only `open_file` installs this method, and nothing else uses a file while SQLite closes it.
+    unsafe {
+        let data = (*file).pMethods.cast::<FileData>().cast_mut();
+        (*data).frames = None;
+        match (*(*data).base).xClose {
+            Some(close) => close(file),
+            None => ffi::SQLITE_OK,
+        }
     }
 }
 
@@ -228,16 +307,28 @@ unsafe extern "C" fn write_file(
     let needs_sync = unsynced.is_some_and(|bytes| bytes >= wal::SYNC_BYTES);
     UNSYNCED_BYTES.set(unsynced.map(|bytes| bytes % wal::SYNC_BYTES));
 
-    // SAFETY: Only `open_file` installs this method, in the `FileData` to which `pMethods` points. The arguments are
-    // passed on unchanged.
-    let code = unsafe {
-        let data = &*(*file).pMethods.cast::<FileData>();
-        if data.is_limited
-            && !TEMPORARY_FOLDER.with_borrow(|it| read_space::may_write(it, len as u64))
-        {
-            return ffi::SQLITE_FULL;
-        }
+    // SAFETY: Only `open_file` installs this method.
+    let data = unsafe { data_of(file) };
+    if data.write_error.get() != ffi::SQLITE_OK {
+        return data.write_error.get();
+    }
+    if data.is_limited && !TEMPORARY_FOLDER.with_borrow(|it| read_space::may_write(it, len as u64))
+    {
+        return ffi::SQLITE_FULL;
+    }
 
+    let write = FileWrite {
+        file: data.number,
+        is_journal: data.is_journal,
+        offset: offset as u64,
+        bytes: len as u64,
+    };
+    if !guard::allow_write(write) {
+        return ffi::SQLITE_FULL;
+    }
+
+    // SAFETY: The arguments are passed on unchanged.
+    let code = unsafe {
         let base = &*data.base;
         let code = match base.xWrite {
             Some(write) => write(file, bytes, len, offset),
@@ -251,8 +342,27 @@ unsafe extern "C" fn write_file(
         }
     };
 
-    guard::on_write(len as u64, code);
+    if code != ffi::SQLITE_OK {
+        guard::on_write_error(code);
+    }
     code
+}
+
+/// # Safety
+/// `file` must be an open file of this VFS, and `bytes` must have room for `len` bytes.
+unsafe fn read_unchecked(
+    file: *mut sqlite3_file,
+    bytes: *mut c_void,
+    len: c_int,
+    offset: i64,
+) -> c_int {
+    // SAFETY: The arguments are passed on unchanged.
+    unsafe {
+        match (*data_of(file).base).xRead {
+            Some(read) => read(file, bytes, len, offset),
+            None => ffi::SQLITE_IOERR,
+        }
+    }
 }
 
 unsafe extern "C" fn read_checked(
@@ -261,14 +371,8 @@ unsafe extern "C" fn read_checked(
     len: c_int,
     offset: i64,
 ) -> c_int {
-    // SAFETY: Only `open_file` installs this method, in the `FileData` to which `pMethods` points. The arguments are
-    // passed on unchanged.
-    let code = unsafe {
-        match (*(*(*file).pMethods.cast::<FileData>()).base).xRead {
-            Some(read) => read(file, bytes, len, offset),
-            None => ffi::SQLITE_IOERR,
-        }
-    };
+    // SAFETY: Only `open_file` installs this method. The arguments are passed on unchanged.
+    let code = unsafe { read_unchecked(file, bytes, len, offset) };
     let is_filled = matches!(code, ffi::SQLITE_OK | ffi::SQLITE_IOERR_SHORT_READ);
     if !is_filled || (len as usize) < checksum::MIN_PAGE_BYTES {
         return code;
@@ -279,7 +383,11 @@ unsafe extern "C" fn read_checked(
     if checksum::is_intact(page, offset as u64) {
         return code;
     }
+    report_damage(page)
+}
 
+/// Returns the result for the read of a damaged page.
+fn report_damage(page: &mut [u8]) -> c_int {
     if let Some(pages) = COPIED_DAMAGE.get() {
         COPIED_DAMAGE.set(Some(pages + 1));
         checksum::mark_as_damaged(page);
@@ -316,9 +424,9 @@ unsafe extern "C" fn write_checked(
 
 /// Makes SQLite read whole pages. It would otherwise read long values in parts, which cannot be verified.
 unsafe extern "C" fn characteristics_of_checked(file: *mut sqlite3_file) -> c_int {
-    // SAFETY: Only `open_file` installs this method, in the `FileData` to which `pMethods` points.
+    // SAFETY: Only `open_file` installs this method.
     let all = unsafe {
-        match (*(*(*file).pMethods.cast::<FileData>()).base).xDeviceCharacteristics {
+        match (*data_of(file).base).xDeviceCharacteristics {
             Some(characteristics) => characteristics(file),
             None => 0,
         }

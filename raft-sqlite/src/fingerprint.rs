@@ -17,7 +17,7 @@ use rusqlite::types::ValueRef;
 
 use crate::pool::Pool;
 use crate::stack::OwnedConnection;
-use crate::{copy, damage, schema::quote, stack};
+use crate::{damage, schema::quote, stack};
 
 /// The part for the schema. No table can have this name.
 const SCHEMA: &str = "sqlite_schema";
@@ -42,7 +42,7 @@ const MAX_COLUMNS: usize = 2000;
 /// Pins the current state with connections of its own, so that the pool's reads do not wait for the scan. The returned
 /// function also checks the database, because a damaged database must not have a fingerprint.
 pub(crate) fn pin(pool: Arc<Pool>) -> Result<FingerprintWriter, Fatal> {
-    let open = || copy::open_pinned(&pool.file).map_err(damage::of_own_statement);
+    let open = || pool.connect_pinned().map_err(damage::of_own_statement);
     let for_check = open()?;
     let db = open()?;
 

@@ -12,31 +12,18 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::{Duration, Instant};
 
-use cpu_time::ThreadTime;
 use raft_actor::Fatal;
 use rusqlite::Connection;
-use rusqlite::ffi::{self as codes, SQLITE_OK};
+use rusqlite::ffi as codes;
 use rusqlite::hooks::{Action, AuthContext, Authorization};
 
 use crate::authorizer::{Access, Authorizer, ChangedTables};
 use crate::functions::Random;
-use crate::{Error, damage, ffi, full_disk, stack};
+use crate::limits::{FileWrite, STEPS_PER_CHECK, TOO_COSTLY, Work};
+use crate::memory::{self, Budget};
+use crate::{Error, damage, ffi, full_disk, rules, stack};
 
-/// The limits for one command. Only the steps of SQLite's virtual machine are the same on every node.
-const MAX_STEPS: u64 = 100_000_000;
-const MAX_WRITTEN_BYTES: u64 = 1 << 30;
-const MAX_CPU_TIME: Duration = Duration::from_secs(10);
-/// A migration may do this many times as much work as an ordinary command.
-const MIGRATION_FACTOR: f64 = 100.0;
-const STEPS_PER_CHECK: u16 = 1000;
-/// Reading the CPU time is a system call, so it happens at most this often.
-const CPU_CHECK_INTERVAL: Duration = Duration::from_millis(10);
-
-/// One text for all limits, because nodes may reach different limits first.
-const TOO_MUCH_WORK: &str = "the command needs too much work: more than 100 million steps, 1 GiB of writes or 10 s \
-                             of CPU time. Check its joins and recursion, or split it";
 /// The start of SQLite's message for a schema that it cannot parse.
 pub(crate) const INVALID_SCHEMA: &str = "malformed database schema (";
 pub(crate) const HIGHEST_ROWID: &str = "the rowid 9223372036854775807 is not allowed, because SQLite would choose the following ones at random";
@@ -51,6 +38,9 @@ pub(crate) struct Inputs {
     pub(crate) access: Access,
     pub(crate) unix_time_ms: u64,
     pub(crate) random: Random,
+    pub(crate) library_version: u32,
+    /// Counts from library version 5 on.
+    pub(crate) memory: Option<Budget>,
 }
 
 /// What the caller of [`run`] has to do after a command.
@@ -67,15 +57,13 @@ struct Running {
     authorizer: Authorizer,
     /// Set while the crate's own statements run.
     is_trusted: bool,
-    steps: u64,
-    written_bytes: u64,
-    /// The CPU time at the first check, and when the CPU time was last read.
-    cpu_clock: Option<(ThreadTime, Instant)>,
-    cpu_time: Duration,
+    work: Work,
     /// The extended code of the last error that SQLite has logged.
     last_code: i32,
     has_heap_limit: bool,
     lost_transaction: bool,
+    /// Whether a limit has made an allocation or a write fail. SQLite's further errors then say nothing about this node.
+    is_cut_off: bool,
     refusal: Option<Error>,
     has_invalid_schema: bool,
     /// The corruption that SQLite has reported. It is a fault of this node, unless the cause turns out to be an
@@ -85,45 +73,37 @@ struct Running {
 }
 
 impl Running {
-    /// The highest share of a limit that the command has used.
-    fn work(&self) -> f64 {
-        let share = (self.steps as f64 / MAX_STEPS as f64)
-            .max(self.written_bytes as f64 / MAX_WRITTEN_BYTES as f64)
-            .max(self.cpu_time.div_duration_f64(MAX_CPU_TIME));
-        match self.inputs.access {
-            Access::Command => share,
-            Access::Migration => share / MIGRATION_FACTOR,
-        }
-    }
-
     /// Counts steps, and returns whether SQLite must interrupt the statement.
     fn on_progress(&mut self) -> bool {
-        self.steps += u64::from(STEPS_PER_CHECK);
-
-        let now = Instant::now();
-        match &mut self.cpu_clock {
-            None => self.cpu_clock = ThreadTime::try_now().ok().map(|start| (start, now)),
-            Some((start, read_at)) if now >= *read_at + CPU_CHECK_INTERVAL => {
-                self.cpu_time = start.try_elapsed().unwrap_or_default();
-                *read_at = now;
-            }
-            Some(_) => {}
-        }
-
-        if self.work() > 1.0 {
-            self.refusal.get_or_insert_with(too_much_work);
+        self.work.on_progress();
+        if self.refusal.is_none() {
+            self.refusal = self.work.refusal();
         }
         self.refusal.is_some() || self.fault.is_some()
     }
 
+    /// Refuses the command if its limit has made an allocation fail.
+    fn check_memory(&mut self) {
+        if memory::is_exceeded() && !self.is_cut_off {
+            let detail = format!("{TOO_COSTLY}. {}", memory::TOO_MUCH);
+            self.cut_off(Some(Error::refuse(TOO_COSTLY).with_detail(detail)));
+        }
+    }
+
+    /// Only a new transaction is certain to be usable after SQLite has met such a failure.
+    fn cut_off(&mut self, refusal: Option<Error>) {
+        self.is_cut_off = true;
+        self.lost_transaction = true;
+        self.refusal = self.refusal.take().or(refusal);
+    }
+
     /// Combines what the command has returned with what the hooks have seen.
     fn finish<T>(self, result: Result<T, Error>) -> Result<Result<T, Error>, Fatal> {
-        let work = self.work();
-
         if let Some(fault) = self.fault.or(self.corruption) {
             return Err(fault);
         }
         if !self.has_invalid_schema
+            && !self.is_cut_off
             && let Err(error @ Error::Sqlite(_)) = &result
             && let Some(code) = error.sqlite_code()
             && is_fault(code)
@@ -131,11 +111,11 @@ impl Running {
             return Err(fault(code, error.to_string()));
         }
 
-        if work > 0.5 && self.refusal.is_none() {
+        let (share, limit) = self.work.highest_share();
+        if share > 0.5 && self.refusal.is_none() {
             tracing::warn!(
-                "a command has used {:.0}% of the limits on its work. Split such commands: near the limits, nodes can \
-                 disagree on whether to refuse one",
-                work * 100.0
+                "a command has used {:.0}% of its limit on {limit}: split such commands",
+                share * 100.0
             );
         }
 
@@ -158,14 +138,12 @@ impl Running {
     }
 }
 
-/// The further advice is only in the detail, because the reason of a refusal never changes.
-fn too_much_work() -> Error {
-    Error::refuse(TOO_MUCH_WORK).with_detail(format!(
-        "{TOO_MUCH_WORK}. A DELETE reaches this limit early if a foreign key that refers to its table has no index"
-    ))
-}
-
 fn with_running<T>(call: impl FnOnce(&mut Running) -> T) -> Option<T> {
+    // A failed allocation precedes whatever `call` is about, so it must be the first reason.
+    let call = |running: &mut Running| {
+        running.check_memory();
+        call(running)
+    };
     RUNNING
         .try_with(|running| running.try_borrow_mut().ok()?.as_mut().map(call))
         .ok()
@@ -177,7 +155,19 @@ pub(crate) fn run<T>(
     inputs: Inputs,
     code: impl FnOnce() -> Result<T, Error>,
 ) -> Result<(Result<T, Error>, Effects), Fatal> {
+    let budget = inputs
+        .memory
+        .filter(|_| inputs.library_version >= rules::VERSION_5)
+        .map(|budget| budget.for_access(inputs.access));
+    memory::limit(budget, || watch(inputs, code))
+}
+
+fn watch<T>(
+    inputs: Inputs,
+    code: impl FnOnce() -> Result<T, Error>,
+) -> Result<(Result<T, Error>, Effects), Fatal> {
     RUNNING.set(Some(Running {
+        work: Work::new(inputs.access, inputs.library_version),
         inputs,
         has_heap_limit: ffi::has_heap_limit(),
         ..Running::default()
@@ -193,9 +183,10 @@ pub(crate) fn run<T>(
         Err(Error::refuse("the command panicked").with_detail(detail))
     });
 
-    let running = RUNNING
+    let mut running = RUNNING
         .take()
         .ok_or("a command has used another node's database")?;
+    running.check_memory();
     let effects = Effects {
         may_have_changed_schema: running.authorizer.may_have_changed_schema,
         lost_transaction: running.lost_transaction,
@@ -284,6 +275,10 @@ fn fault(code: i32, text: String) -> Fatal {
 /// Receives SQLite's error log, which has every error of a statement, even if the command ignores the error.
 pub(crate) fn on_log(code: i32, message: &str) {
     with_running(|running| {
+        if running.is_cut_off {
+            return;
+        }
+
         running.last_code = code;
         let describe = || fault(code, format!("SQLite error {code}: {message}"));
 
@@ -328,16 +323,25 @@ pub(crate) fn invalid_schema() -> Error {
     )
 }
 
-/// Receives the size and the result of each write to a file.
-pub(crate) fn on_write(bytes: u64, code: i32) {
+/// Returns whether a write to a file may happen.
+pub(crate) fn allow_write(write: FileWrite) -> bool {
     with_running(|running| {
-        running.written_bytes += bytes;
-        if code != SQLITE_OK {
-            let error = codes::Error::new(code);
-            running.fault.get_or_insert_with(|| {
-                fault(code, format!("cannot write to the database: {error}"))
-            });
+        let is_allowed = running.work.allow_write(write);
+        if !is_allowed {
+            running.cut_off(running.work.refusal());
         }
+        is_allowed
+    })
+    .unwrap_or(true)
+}
+
+/// Receives the result of each write that has failed.
+pub(crate) fn on_write_error(code: i32) {
+    with_running(|running| {
+        let error = codes::Error::new(code);
+        running
+            .fault
+            .get_or_insert_with(|| fault(code, format!("cannot write to the database: {error}")));
     });
 }
 

@@ -1,5 +1,5 @@
 //! Replicated SQLite. Every node applies a command, or every node refuses it. The [rules for SQL](#rules-for-sql) have the
-//! exceptions, such as a statement that exhausts the memory. `docs/sqlite.md` in the repository is the manual.
+//! exceptions, such as nodes with different versions of SQLite. `docs/sqlite.md` in the repository is the manual.
 //!
 //! ```
 //! use raft_sqlite::{Db, Migration};
@@ -50,8 +50,10 @@ mod functions;
 #[doc(hidden)]
 pub mod fuzz;
 mod guard;
+mod limits;
 mod machine;
 mod math;
+mod memory;
 mod migration;
 mod params;
 mod pool;

@@ -3,8 +3,8 @@
 //! A transaction across batches would write fewer pages. But other connections would miss acknowledged writes, an idle
 //! node would need a timer to commit, and a rollback would have to repeat many batches.
 //!
-//! The state folder contains the database `db`, the marker of its [checksums](checksum), and the folder `copies` for
-//! snapshots and temporary files.
+//! The state folder contains the database `db`, the marker of its [checksums](checksum), the record of the
+//! [copied frames](crate::wal::frames) of its WAL, and the folder `copies` for snapshots and temporary files.
 //!
 //! Invariant: a batch keeps its applied commands until the commit. If a later command makes SQLite roll back the whole
 //! transaction, the batch repeats the earlier commands, so that only the later command is refused.
@@ -19,8 +19,9 @@ use std::sync::Arc;
 use raft_actor::monitoring::HealthWarning;
 use raft_actor::{
     ApplyError, Damage, DiskStateMachine, EntryContext, Fatal, FingerprintWriter, IsCancelled,
-    LogIndex, Record, SnapshotWriter, damaged_database,
+    LogIndex, Record, SnapshotWriter, current_library_version, damaged_database,
 };
+use rusqlite::OpenFlags;
 
 use crate::authorizer::Access;
 use crate::clock::Stamp;
@@ -88,7 +89,7 @@ impl Options {
 #[doc = include_str!("machine.md")]
 pub struct Sqlite<A = SqlOnly> {
     pub(crate) pool: Arc<Pool>,
-    writer: Writer,
+    pub(crate) writer: Writer,
     wal: WalCopier,
     folder: PathBuf,
     /// The version of the application that the cluster uses.
@@ -156,12 +157,15 @@ impl<A: Application> Sqlite<A> {
         ffi::set_temporary_folder(&copies);
 
         checksum::remove_stray_marker(&file)?;
-        let has_checksums = checksum::is_on(&file)?;
-        let mut writer =
-            Writer::open(&file, A::setup, &options.initial_schema).map_err(classify)?;
+        let pool = Arc::new(Pool::new(file, copies, setup_for_reads::<A>)?);
+        let mut writer = pool
+            .connect(OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE)
+            .map_err(Fatal::from)
+            .and_then(|db| Writer::open(db, A::setup, &options.initial_schema))
+            .map_err(classify)?;
         tracing::info!(
             "opened {} with SQLite {}",
-            file.display(),
+            pool.file.display(),
             rusqlite::version()
         );
         if cfg!(panic = "abort") {
@@ -171,7 +175,6 @@ impl<A: Application> Sqlite<A> {
             );
         }
 
-        let pool = Arc::new(Pool::new(file, has_checksums, copies, setup_for_reads::<A>));
         if options.shrinks {
             // `WalCopier::start` then copies the WAL, which truncates the file.
             match compact::shrink(&mut writer.db, &pool) {
@@ -182,7 +185,7 @@ impl<A: Application> Sqlite<A> {
         }
 
         Ok(Self {
-            wal: WalCopier::start(&writer.db, Arc::clone(&pool))?,
+            wal: WalCopier::start(&writer.db, Arc::clone(&pool)).map_err(classify)?,
             pool,
             writer,
             folder,
@@ -198,11 +201,6 @@ impl<A: Application> Sqlite<A> {
 pub(crate) fn setup_for_reads<A: Application>(db: &Connection) -> rusqlite::Result<()> {
     A::setup(db)?;
     math::install(db, math::EXACT)
-}
-
-/// Whether the entry that is being applied can use the math functions.
-fn has_math() -> bool {
-    rules::are_at_least(rules::VERSION_3)
 }
 
 impl<A> Drop for Sqlite<A> {
@@ -248,7 +246,7 @@ struct Job<A: Application> {
     /// The time of day of the entry, from library version 3 on.
     unix_time_ms: Option<u64>,
     stamp: Option<Stamp>,
-    has_math: bool,
+    library_version: u32,
     work: Work<A>,
 }
 
@@ -258,7 +256,7 @@ impl<A: Application> Job<A> {
             Work::Sql(Sql::Migrations(_)) | Work::VersionSwitch { .. } => Access::Migration,
             _ => Access::Command,
         };
-        writer.set_math(self.has_math).map_err(classify)?;
+        writer.use_rules(self.library_version).map_err(classify)?;
 
         let apply = |db: &Connection, at: Context| match &self.work {
             Work::Typed(command) => A::apply(db, at, command).map(Response::Typed),
@@ -320,7 +318,7 @@ impl<A: Application> Batch<'_, A> {
             at,
             unix_time_ms: entry.unix_time_ms(),
             stamp,
-            has_math: has_math(),
+            library_version: current_library_version(),
             work,
         };
 
@@ -451,7 +449,7 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
     }
 
     fn snapshot(&self) -> Result<SnapshotWriter, Fatal> {
-        let pinned = copy::open_pinned(&self.file()).map_err(of_own_statement)?;
+        let pinned = self.pool.connect_pinned().map_err(of_own_statement)?;
         let pool = Arc::clone(&self.pool);
         Ok(Box::new(move |to| {
             stack::run(|| copy::write_snapshot(pinned, &pool, to))
@@ -535,7 +533,7 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
         batch
             .machine
             .writer
-            .set_math(has_math())
+            .use_rules(current_library_version())
             .map_err(classify)?;
         let outcome = batch.machine.writer.query(A::next_deadline)?;
         let error = match batch.settle(outcome)? {

@@ -1,17 +1,18 @@
 //! The read-only connections of one database.
 
 use std::fmt::Display;
-use std::fs;
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use raft_actor::Damage;
 use rusqlite::{Connection, OpenFlags};
 
 use crate::authorizer::authorize_read;
 use crate::stack::OwnedConnection;
-use crate::{Error, damage, ffi, math, read_space, stack};
+use crate::wal::frames::Frames;
+use crate::{Error, checksum, copy, damage, ffi, math, read_space, stack};
 
 /// The number of reads that can run at the same time. Further reads wait.
 pub(crate) const MAX_READS: usize = 8;
@@ -23,11 +24,12 @@ pub(crate) struct Pool {
     pub(crate) file: PathBuf,
     pub(crate) wal: PathBuf,
     pub(crate) has_checksums: bool,
+    frames: Arc<Frames>,
     pub(crate) temporary_folder: PathBuf,
     pub(crate) setup: fn(&Connection) -> rusqlite::Result<()>,
     /// Each running fingerprint holds a clone. The WAL cannot be copied into the database while a fingerprint runs.
     pub(crate) pins: Arc<()>,
-    /// The damage that reads have met, until the node asks for it.
+    /// The damage that reads and copies have met, until the node asks for it.
     damage: Mutex<Option<Damage>>,
     state: Mutex<State>,
     changed: Condvar,
@@ -54,12 +56,12 @@ impl State {
 }
 
 impl Pool {
+    /// Prepares the connections to `file`, which must not be open yet.
     pub(crate) fn new(
         file: PathBuf,
-        has_checksums: bool,
         temporary_folder: PathBuf,
         setup: fn(&Connection) -> rusqlite::Result<()>,
-    ) -> Self {
+    ) -> io::Result<Self> {
         let mut wal = file.clone().into_os_string();
         wal.push("-wal");
 
@@ -71,17 +73,34 @@ impl Pool {
             is_closed: false,
             paused_until: None,
         };
-        Self {
+        Ok(Self {
+            has_checksums: checksum::is_on(&file)?,
+            frames: Arc::new(Frames::open(&file, wal.as_ref())?),
             file,
             wal: wal.into(),
-            has_checksums,
             temporary_folder,
             setup,
             pins: Arc::default(),
             damage: Mutex::default(),
             state: Mutex::new(state),
             changed: Condvar::new(),
-        }
+        })
+    }
+
+    /// Opens a connection outside the pool. Every connection to a node's database comes from here, so all of them verify what
+    /// they read.
+    pub(crate) fn connect(&self, flags: OpenFlags) -> rusqlite::Result<OwnedConnection> {
+        let checks = ffi::Checks {
+            has_checksums: self.has_checksums,
+            frames: Some(Arc::clone(&self.frames)),
+        };
+        ffi::open_as(&self.file, flags, checks)
+    }
+
+    /// Opens a connection outside the pool that keeps seeing the current state.
+    pub(crate) fn connect_pinned(&self) -> rusqlite::Result<OwnedConnection> {
+        self.connect(OpenFlags::SQLITE_OPEN_READ_ONLY)
+            .and_then(copy::pin)
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -104,7 +123,7 @@ impl Pool {
     /// Remembers `damage` for the node. Returns whether there is any.
     pub(crate) fn record_damage(&self, damage: Option<Damage>, cause: &dyn Display) -> bool {
         if damage.is_some() {
-            tracing::error!("a read has met damage in {}: {cause}", self.file.display());
+            tracing::error!("found damage in {}: {cause}", self.file.display());
             *self.damage.lock().unwrap_or_else(PoisonError::into_inner) = damage;
         }
         damage.is_some()
@@ -182,11 +201,7 @@ impl Pool {
     }
 
     fn open(&self) -> rusqlite::Result<OwnedConnection> {
-        let mut db = ffi::open_as(
-            &self.file,
-            OpenFlags::SQLITE_OPEN_READ_ONLY,
-            self.has_checksums,
-        )?;
+        let mut db = self.connect(OpenFlags::SQLITE_OPEN_READ_ONLY)?;
         db.set_prepared_statement_cache_capacity(128);
 
         stack::run(|| (self.setup)(&db))?;

@@ -3,9 +3,15 @@
 //! SQLite recurses once for each wildcard of a `LIKE` pattern, and for each level of an expression. Its limits allow
 //! expressions that are far deeper than a thread's usual 2 MiB, because it merges nested views and subqueries. An overflow
 //! aborts the process, and a command would do that on every node, and again at each restart.
+//!
+//! All threads share a pool of stacks. A stack in use belongs to the call that runs on it, so no destructor of a thread can
+//! unmap it, as `process::exit` would otherwise do.
 
-use std::cell::RefCell;
+use std::cell::Cell;
+use std::mem::DropGuard;
 use std::ops::{Deref, DerefMut};
+use std::sync::{Mutex, MutexGuard, Once, PoisonError};
+use std::time::{Duration, Instant};
 
 use corosensei::stack::DefaultStack;
 use rusqlite::Connection;
@@ -18,33 +24,77 @@ const STACK_BYTES: usize = if usize::BITS < 64 {
     256 << 20
 };
 
+/// The size of a stack if the process may not have a large one. It is enough for every pattern.
+const SMALL_STACK_BYTES: usize = 8 << 20;
+
+/// The stacks that are not in use, with the most recently used one at the end.
+static IDLE: Mutex<Vec<Stack>> = Mutex::new(Vec::new());
+
 thread_local! {
-    /// It is borrowed while the thread runs on it.
-    static STACK: RefCell<Option<DefaultStack>> = const { RefCell::new(None) };
+    static IS_ON_STACK: Cell<bool> = const { Cell::new(false) };
+}
+
+struct Stack {
+    memory: DefaultStack,
+    is_small: bool,
+    used_at: Instant,
+}
+
+impl Stack {
+    fn new() -> Option<Self> {
+        static WARNING: Once = Once::new();
+
+        let large = DefaultStack::new(STACK_BYTES).inspect_err(|error| {
+            WARNING.call_once(|| {
+                tracing::warn!(
+                    "SQLite gets a smaller stack, because {} MiB cannot be reserved: {error}. Very deeply nested SQL can now \
+                     abort this process, so raise its limits on address space and data, such as `ulimit -v` and `ulimit -d`",
+                    STACK_BYTES >> 20
+                );
+            });
+        });
+
+        Some(Self {
+            is_small: large.is_err(),
+            memory: large
+                .or_else(|_| DefaultStack::new(SMALL_STACK_BYTES))
+                .ok()?,
+            used_at: Instant::now(),
+        })
+    }
+}
+
+fn lock_idle() -> MutexGuard<'static, Vec<Stack>> {
+    IDLE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Runs code that compiles or runs a user's SQL. That includes reading a schema, which a connection does at its first
 /// statement, and after each change of that schema.
 pub(crate) fn run<T>(call: impl FnOnce() -> T) -> T {
-    // A connection can be closed while its thread ends, after the stack is gone.
-    if STACK.try_with(|_| ()).is_err() {
+    if IS_ON_STACK.get() {
         return call();
     }
 
-    STACK.with(|stack| {
-        let Ok(mut stack) = stack.try_borrow_mut() else {
-            return call();
-        };
-        if stack.is_none() {
-            *stack = DefaultStack::new(STACK_BYTES).ok();
-        }
+    let idle = lock_idle().pop();
+    let Some(mut stack) = idle.or_else(Stack::new) else {
+        // The process has no memory left. Ordinary statements fit on the thread's own stack.
+        return call();
+    };
 
-        match stack.as_mut() {
-            Some(stack) => corosensei::on_stack(stack, call),
-            // The process has no address space left. Ordinary statements fit on the thread's own stack.
-            None => call(),
-        }
-    })
+    IS_ON_STACK.set(true);
+    let _leave = DropGuard::new((), |()| IS_ON_STACK.set(false));
+    let result = corosensei::on_stack(&mut stack.memory, call);
+
+    stack.used_at = Instant::now();
+    lock_idle().push(stack);
+    result
+}
+
+/// Releases the stacks that have been idle for `time`. It also releases the small ones, so that large ones can replace them.
+pub(crate) fn release_idle(time: Duration) {
+    let is_unwanted = |stack: &mut Stack| stack.is_small || stack.used_at.elapsed() >= time;
+    let unwanted: Vec<_> = lock_idle().extract_if(.., is_unwanted).collect();
+    drop(unwanted);
 }
 
 /// A connection that is closed on the large stack, because freeing its schema is recursive too.

@@ -9,6 +9,9 @@
 //! - Queries overlap. So when the WAL is too large, new reads wait until the running ones have ended and the WAL is
 //!   copied. If that takes too long, the thread gives up, and allows twice the time when the WAL has grown by half.
 //!
+//! The thread also empties the WAL when there are no writes. After a crash, another program such as `sqlite3` would copy the
+//! remaining pages without their checksums.
+//!
 //! Invariants:
 //! - The writer never waits for a query.
 //! - After a failed write or sync, no transaction begins, so the WAL keeps the pages that the database may have lost.
@@ -18,16 +21,17 @@ use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use raft_actor::Fatal;
+use raft_actor::{Damage, Fatal};
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
 use rusqlite::{Connection, ErrorCode, OpenFlags, Transaction, TransactionBehavior};
 
 use crate::pool::Pool;
 use crate::stack::OwnedConnection;
-use crate::{ffi, stack};
+use crate::{damage, ffi, stack};
 
+pub(crate) mod frames;
 #[cfg(test)]
 mod tests;
 
@@ -45,8 +49,11 @@ const FIRST_READ_PAUSE: (u64, Duration) = (32 << 20, Duration::from_secs(1));
 const MAX_READ_PAUSE: Duration = Duration::from_secs(8);
 /// SQLite reuses the file of the WAL up to this size, as the writer's `journal_size_limit` says.
 const KEPT_FILE_BYTES: u64 = 32 << 20;
-const FILE_HEADER_BYTES: u64 = 32;
-const PAGE_HEADER_BYTES: u64 = 24;
+/// After this time without a transaction, the WAL is emptied. The thread also releases the [stacks](stack) that were unused
+/// for this long.
+const QUIET_TIME: Duration = Duration::from_secs(1);
+const DAMAGED_FRAME: &str = "a page in the WAL has a wrong checksum, because the disk has changed it. If the log still has the \
+    entries in the WAL, a restart applies them again";
 
 thread_local! {
     /// The database in which this thread has last begun a transaction.
@@ -91,8 +98,49 @@ struct State {
     /// While the thread works, no transaction begins if the WAL has at least this size.
     max_bytes: Option<u64>,
     is_writing: bool,
+    /// When the last transaction has ended, unless the WAL was emptied since.
+    written_at: Option<Instant>,
     is_closed: bool,
-    error: Option<String>,
+    failure: Option<Failure>,
+}
+
+impl State {
+    /// Returns how much longer the WAL keeps its pages if no transaction follows. Returns `None` if it has none.
+    fn time_until_quiet(&self) -> Option<Duration> {
+        let written_at = self.written_at.filter(|_| !self.is_writing)?;
+        Some(QUIET_TIME.saturating_sub(written_at.elapsed()))
+    }
+
+    fn is_quiet(&self) -> bool {
+        self.time_until_quiet() == Some(Duration::ZERO)
+    }
+}
+
+/// Why the thread has ended.
+struct Failure {
+    text: String,
+    damage: Option<Damage>,
+}
+
+impl Failure {
+    fn new(cause: &Fatal) -> Self {
+        let code = crate::error::sqlite_code_of(cause);
+        let cause = match code {
+            Some(rusqlite::ffi::SQLITE_IOERR_DATA) => DAMAGED_FRAME.to_owned(),
+            _ => cause.to_string(),
+        };
+        Self {
+            text: format!("cannot move the WAL's pages into the database: {cause}"),
+            damage: code.and_then(damage::of_code),
+        }
+    }
+
+    fn to_error(&self) -> Fatal {
+        match self.damage {
+            Some(damage) => damage.error(&self.text).into(),
+            None => self.text.clone().into(),
+        }
+    }
 }
 
 /// What has happened since the last restart of the WAL.
@@ -148,8 +196,8 @@ impl WalCopier {
         let mut state = self.shared.wait_until(Duration::MAX, has_room);
         state.is_writing = true;
 
-        match state.error.clone() {
-            Some(error) => Err(error.into()),
+        match &state.failure {
+            Some(failure) => Err(failure.to_error()),
             None => Ok(()),
         }
     }
@@ -157,6 +205,7 @@ impl WalCopier {
     pub(crate) fn after_transaction(&self) {
         let mut state = self.shared.lock();
         state.is_writing = false;
+        state.written_at = Some(Instant::now());
         if state.wal.needs_sync() || state.max_bytes == Some(0) {
             self.shared.changed.notify_all();
         }
@@ -195,7 +244,7 @@ impl WalCopier {
     fn committed_file_bytes(&self) -> u64 {
         let page_bytes = self.shared.page_bytes;
         let pages = self.shared.lock().wal.bytes / page_bytes;
-        FILE_HEADER_BYTES + pages * (PAGE_HEADER_BYTES + page_bytes)
+        frames::frame_offset(pages, page_bytes as usize)
     }
 
     /// Ends the thread. If the thread has failed, `writer` keeps the WAL when it closes.
@@ -206,13 +255,14 @@ impl WalCopier {
             let _ = thread.join();
         }
 
-        let has_failed = self.shared.lock().error.is_some();
+        let has_failed = self.shared.lock().failure.is_some();
         let _ = writer.set_db_config(SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, has_failed);
 
         // If another program closes the database last, it copies what is left in the WAL, without checksums.
         if !has_failed && writer.busy_timeout(Duration::ZERO).is_ok() {
             let _ = checkpoint(writer, "TRUNCATE");
         }
+        stack::release_idle(Duration::ZERO);
     }
 }
 
@@ -225,7 +275,7 @@ struct Worker {
 
 impl Worker {
     fn new(writer: &Connection, pool: Arc<Pool>) -> Result<Self, Fatal> {
-        let db = ffi::open(&pool.file, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+        let db = pool.connect(OpenFlags::SQLITE_OPEN_READ_WRITE)?;
         db.set_db_config(SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
         db.execute_batch("PRAGMA synchronous = FULL; PRAGMA fullfsync = ON")?;
         let page_bytes: u32 = db.pragma_query_value(None, "page_size", |row| row.get(0))?;
@@ -258,7 +308,7 @@ impl Worker {
         let wal_file = self.wal_file.try_clone()?;
         let thread = std::thread::Builder::new()
             .name("raft-sqlite-wal".to_owned())
-            .spawn(move || stack::run(|| ffi::sync_while_writing(|| self.run())))?;
+            .spawn(move || ffi::sync_while_writing(|| self.run()))?;
         Ok(WalCopier {
             shared,
             thread: Some(thread),
@@ -268,19 +318,24 @@ impl Worker {
 
     fn run(self) {
         loop {
-            let mut state = self
-                .shared
-                .wait_until(RETRY_INTERVAL, |it| it.wal.needs_sync());
-            if state.is_closed || state.error.is_some() {
+            stack::release_idle(QUIET_TIME);
+
+            let timeout = match self.shared.lock().time_until_quiet() {
+                Some(time) if !time.is_zero() => time,
+                _ => RETRY_INTERVAL,
+            };
+            let mut state = self.shared.wait_until(timeout, |it| it.wal.needs_sync());
+            if state.is_closed || state.failure.is_some() {
                 return;
             }
 
+            let is_quiet = state.is_quiet();
             let needs_sync = state.wal.needs_sync();
             let wal = &mut state.wal;
             let needs_copy = wal.bytes > COPY_BYTES.max(wal.copied_bytes);
             let may_retry = wal.bytes >= wal.retry_at_bytes || !needs_sync;
             let must_copy = needs_copy && may_retry && Arc::strong_count(&self.pool.pins) == 1;
-            if !must_copy && !needs_sync {
+            if !must_copy && !needs_sync && !is_quiet {
                 continue;
             }
 
@@ -290,16 +345,21 @@ impl Worker {
 
             let result = if must_copy {
                 self.catch_up().map_err(Fatal::from)
-            } else {
+            } else if needs_sync {
                 self.wal_file.sync_data().map_err(Fatal::from)
+            } else {
+                self.empty().map_err(Fatal::from)
             };
             self.pool.resume_reads();
 
+            let failure = result.err().map(|cause| Failure::new(&cause));
+            if let Some(failure) = &failure {
+                self.pool.record_damage(failure.damage, &failure.text);
+            }
+
             let mut state = self.shared.lock();
             state.max_bytes = None;
-            state.error = result
-                .err()
-                .map(|why| format!("cannot move the WAL's pages into the database: {why}"));
+            state.failure = failure;
             self.shared.changed.notify_all();
         }
     }
@@ -336,6 +396,23 @@ impl Worker {
                     "the database's WAL keeps growing because of a long read: end or split that read"
                 );
             }
+        }
+        Ok(())
+    }
+
+    /// Copies the WAL and truncates its file, unless a transaction begins or a query prevents that.
+    fn empty(&self) -> rusqlite::Result<()> {
+        if !self.copy(COPY_BYTES / 2)? {
+            return Ok(());
+        }
+
+        // No transaction may begin until the state says that the WAL is empty.
+        self.limit_writer(Some(0));
+        let is_quiet = self.shared.lock().is_quiet();
+        if is_quiet && checkpoint(&self.db, "TRUNCATE")? {
+            let mut state = self.shared.lock();
+            state.wal = Progress::default();
+            state.written_at = None;
         }
         Ok(())
     }
@@ -377,7 +454,7 @@ fn data_version(db: &Connection) -> rusqlite::Result<i64> {
 /// Copies the WAL, and returns whether all pages were copied.
 fn checkpoint(db: &Connection, mode: &str) -> rusqlite::Result<bool> {
     let sql = format!("PRAGMA wal_checkpoint({mode})");
-    match db.query_row(&sql, [], |row| <(bool, i64, i64)>::try_from(row)) {
+    match stack::run(|| db.query_row(&sql, [], |row| <(bool, i64, i64)>::try_from(row))) {
         Ok((is_busy, pages, copied)) => Ok(!is_busy && copied == pages),
         Err(error) => postpone(error).map(|()| false),
     }

@@ -7,23 +7,23 @@
 //! Invariant: at the start of a command, the connection is in the same state on every node. That state does not depend
 //! on how the commands were divided into batches, or on when the node last started.
 
-use std::path::Path;
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use raft_actor::{Fatal, Record};
+use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 use rusqlite::limits::Limit;
-use rusqlite::{Connection, OpenFlags};
 
 use crate::authorizer::Access;
 use crate::clock::{Clock, Stamp};
 use crate::expressions::Expressions;
 use crate::functions::Random;
 use crate::guard::Inputs;
+use crate::memory::Budget;
 use crate::risks::Risks;
 use crate::stack::OwnedConnection;
-use crate::{Context, Error, ffi, functions, guard, math, migration, schema, stack};
+use crate::{Context, Error, ffi, functions, guard, math, migration, rules, schema, stack};
 
 /// The size limit for a value or a row in a command.
 pub(crate) const MAX_VALUE_BYTES: i32 = 16 << 20;
@@ -83,6 +83,9 @@ pub(crate) struct Writer {
     syncs: bool,
     /// The math functions that the application has not defined itself, and whether they are registered.
     math: (Vec<math::Function>, bool),
+    /// The version whose rules the next command has.
+    library_version: u32,
+    memory: Budget,
 }
 
 /// Waits without a limit for another program's lock. Giving up would stop the node.
@@ -98,14 +101,10 @@ fn wait_for_lock(attempts: i32) -> bool {
 
 impl Writer {
     pub(crate) fn open(
-        file: &Path,
+        mut db: OwnedConnection,
         setup: fn(&Connection) -> rusqlite::Result<()>,
         initial_schema: &str,
     ) -> Result<Self, Fatal> {
-        let mut db = ffi::open(
-            file,
-            OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE,
-        )?;
         db.busy_handler(Some(wait_for_lock))?;
         db.set_prepared_statement_cache_capacity(128);
         db.execute_batch(SETUP)?;
@@ -120,6 +119,8 @@ impl Writer {
         let clock = Clock::load(&db)?;
         let expressions = Expressions::load(&db)?;
         let mut writer = Self {
+            library_version: 0,
+            memory: Budget::of(&db)?,
             db,
             risks,
             may_have_new_schema: false,
@@ -141,8 +142,8 @@ impl Writer {
 
     /// Creates the table for records and the initial schema, in a new database or a first state.
     fn initialise(&mut self, initial_schema: &str) -> Result<(), Fatal> {
-        // An initial schema that needs these functions has never started without them, so no replay changes.
-        self.set_math(true)?;
+        // An initial schema that needs the math functions has never started without them, so no replay changes.
+        self.use_rules(rules::VERSION_3)?;
         self.begin(true)?;
         self.db.execute_batch(
             "CREATE TABLE raft_records (key INTEGER PRIMARY KEY, value BLOB NOT NULL)",
@@ -157,8 +158,11 @@ impl Writer {
         }
     }
 
-    /// Registers or removes the math functions, between two commands.
-    pub(crate) fn set_math(&mut self, is_wanted: bool) -> Result<(), Fatal> {
+    /// Selects the rules of a library version, between two commands. That registers or removes the math functions.
+    pub(crate) fn use_rules(&mut self, library_version: u32) -> Result<(), Fatal> {
+        self.library_version = library_version;
+
+        let is_wanted = library_version >= rules::VERSION_3;
         let (functions, is_registered) = &mut self.math;
         if *is_registered == is_wanted {
             return Ok(());
@@ -261,6 +265,7 @@ impl Writer {
             access,
             unix_time_ms: at.unix_time_ms,
             random: Random::new(clock.secret.unwrap_or_default(), &at),
+            ..self.plain_inputs()
         };
         let run = || {
             run_guarded(db, inputs, || {
@@ -321,6 +326,15 @@ impl Writer {
         Ok(outcome)
     }
 
+    /// Returns the inputs of a call that has neither a time nor random numbers.
+    fn plain_inputs(&self) -> Inputs {
+        Inputs {
+            library_version: self.library_version,
+            memory: Some(self.memory),
+            ..Inputs::default()
+        }
+    }
+
     /// Opens the savepoint of a command, and stores `clock` inside it, so that a refusal also undoes that.
     fn begin_command(&self, clock: Clock) -> Result<(), Fatal> {
         let db = &self.db;
@@ -363,7 +377,7 @@ impl Writer {
     ) -> Result<Outcome<T>, Fatal> {
         let db = &self.db;
         let changes = self.db.total_changes();
-        let (result, effects) = run_guarded(db, Inputs::default(), || code(db))?;
+        let (result, effects) = run_guarded(db, self.plain_inputs(), || code(db))?;
 
         let lost_transaction = effects.lost_transaction
             || effects.may_have_changed_schema
@@ -433,7 +447,8 @@ mod tests {
         const NORMAL: u8 = 1;
         const FULL: u8 = 2;
         let folder = tempfile::tempdir().unwrap();
-        let mut writer = Writer::open(&folder.path().join("db"), |_| Ok(()), "").unwrap();
+        let db = ffi::open(&folder.path().join("db"), Default::default()).unwrap();
+        let mut writer = Writer::open(db, |_| Ok(()), "").unwrap();
 
         let levels = [true, false, true, true, false].map(|sync| {
             writer.begin(sync).unwrap();

@@ -173,7 +173,7 @@ fn the_status_shows_the_name_the_labels_and_the_version() {
         cluster.until(&["status"], 0, text);
     }
     cluster.until(&["upgrade"], 0, "");
-    for text in ["machine 0, library 4\n", "  version switched  "] {
+    for text in ["machine 0, library 5\n", "  version switched  "] {
         cluster.until(&["status"], 0, text);
     }
 }

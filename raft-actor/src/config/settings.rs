@@ -128,6 +128,8 @@ settings! {
         delivery_arbiter: Option<ArbiterHandle> = None,
         /// Whether a `Raft` has started an actix system for this node. It stops that system to end the node's threads.
         has_own_system: bool = false,
+        /// The names of the variants or the fields of the state machine's command.
+        command_names: &'static [&'static str] = &[],
         snapshots: SnapshotPolicy = SnapshotPolicy::default(),
         /// The variables that begin with `RAFT_` but set nothing. A program may have no log yet when it reads its settings.
         unknown_variables: Vec<String> = Vec::new(),

@@ -14,6 +14,9 @@ mod replay;
 pub(crate) mod startup;
 mod too_old;
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
 use raft_core::{ClusterId, LogId, LogIndex};
 use raft_storage::{OpenedStore, Snapshots};
 
@@ -66,6 +69,10 @@ pub(crate) struct Replica {
     pub(crate) outcomes: Outcomes,
     /// The size of the entries that the start has applied. They count towards the next snapshot.
     pub(super) replayed_bytes: u64,
+    /// The entry that the start is applying or replaying, or 0. Another thread logs it.
+    pub(crate) replayed_index: Arc<AtomicU64>,
+    /// Whether a new cluster keeps the value of a [`SimpleStateMachine`](crate::SimpleStateMachine) instead of restoring it.
+    pub(crate) keeps_first_value: bool,
     /// Set while a node runs a state machine. Its tasks end only after it, because its `Drop` may wait for them.
     pub(crate) task_thread: Option<TaskThread>,
 }
@@ -112,6 +119,8 @@ impl Replica {
             found_damage: None,
             outcomes: Outcomes::default(),
             replayed_bytes: 0,
+            replayed_index: Arc::default(),
+            keeps_first_value: false,
             task_thread: None,
         }
     }

@@ -38,7 +38,9 @@ pub(crate) use answers::MachineResponse;
 pub(crate) use envelope::{MAX_TIME_MS, MalformedEnvelope, Request};
 pub use id::{ProposalId, SessionId};
 pub(crate) use sessions::MAX_SESSIONS;
-pub(crate) use versions::{CHECKSUMS_VERSION, LIBRARY_VERSION, RECORDS_VERSION, Versions};
+pub(crate) use versions::{
+    CHECKSUMS_VERSION, LIBRARY_VERSION, RECORDS_VERSION, ROUND_TRIP_VERSION, Versions,
+};
 pub(crate) use window::WINDOW;
 
 use std::collections::VecDeque;

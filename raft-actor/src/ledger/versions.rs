@@ -13,10 +13,14 @@ use raft_core::{Entry, EntryKind, LogIndex};
 /// The newest version of the library's own rules that this release supports. Version 1 distinguishes `Some(None)` from
 /// `None` in commands, responses and snapshots. Version 2 limits how deeply these values can be nested. Version 3
 /// adds the time of day, the backoff of a failing timer, and math functions for the commands of raft-actor-sqlite. Version 4
-/// changes rules of that crate (see its `rules.rs`), and gives its pages checksums.
-pub(crate) const LIBRARY_VERSION: u32 = 4;
+/// changes rules of that crate (see its `rules.rs`), and gives its pages checksums. Version 5 changes that crate's limits,
+/// and makes a state in memory and its fingerprint independent of when it was last restored.
+pub(crate) const LIBRARY_VERSION: u32 = 5;
 /// The library version from which the pages of a SQLite database have checksums.
 pub(crate) const CHECKSUMS_VERSION: u32 = 4;
+/// The library version from which the first value of a `SimpleStateMachine`, and the value for its fingerprint, pass through a
+/// snapshot.
+pub(crate) const ROUND_TRIP_VERSION: u32 = 5;
 /// The library version from which timers fire, and snapshots record which commands were refused.
 pub(crate) const RECORDS_VERSION: u32 = 2;
 

@@ -293,6 +293,11 @@ pub trait StateMachine: Send + 'static {
     fn disk_machine(&self) -> Option<&dyn Any> {
         None
     }
+
+    #[doc(hidden)]
+    fn is_simple(&self) -> bool {
+        false
+    }
 }
 
 /// A state machine whose commands and responses are bytes, with an encoding of your choice. Every [`StateMachine`] is
@@ -367,6 +372,11 @@ pub trait BytesStateMachine: Send + 'static {
     }
 
     #[doc(hidden)]
+    fn command_names(&self) -> &'static [&'static str] {
+        &[]
+    }
+
+    #[doc(hidden)]
     fn disk_hook(&mut self) -> Option<&mut dyn DiskHook> {
         None
     }
@@ -374,6 +384,11 @@ pub trait BytesStateMachine: Send + 'static {
     #[doc(hidden)]
     fn disk_machine(&self) -> Option<&dyn Any> {
         None
+    }
+
+    #[doc(hidden)]
+    fn is_simple(&self) -> bool {
+        false
     }
 
     /// Returns whether this state machine stores its state itself, for example in a database, so that the state
@@ -493,6 +508,14 @@ impl<S: StateMachine> BytesStateMachine for S {
 
     fn variants(&self) -> Option<variants::Variants> {
         variants::Variants::of::<S::Command>()
+    }
+
+    fn command_names(&self) -> &'static [&'static str] {
+        variants::stored_names::<S::Command>()
+    }
+
+    fn is_simple(&self) -> bool {
+        StateMachine::is_simple(self)
     }
 
     fn disk_hook(&mut self) -> Option<&mut dyn DiskHook> {

@@ -6,9 +6,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{
-    ApplyError, EntryContext, OldFormat, SnapshotCheck, SnapshotWriter, StateMachine,
-    read_snapshot, version, write_snapshot, write_snapshot_in_background,
+    ApplyError, EntryContext, OldFormat, SnapshotCheck, SnapshotWriter, StateMachine, codec,
+    read_snapshot, version, with_versions, write_snapshot, write_snapshot_in_background,
 };
+use crate::ledger::{ROUND_TRIP_VERSION, Versions};
 use crate::{Fatal, FingerprintWriter, fingerprint_in_background, fingerprint_of};
 
 /// A [`StateMachine`] that needs only [`apply`](Self::apply), because its state can be serialized. To refuse commands,
@@ -57,8 +58,11 @@ use crate::{Fatal, FingerprintWriter, fingerprint_in_background, fingerprint_of}
 /// ```
 ///
 /// For a snapshot, the node encodes the state between two commands. It reads the snapshot back into a second state before
-/// it removes entries from the log, so it needs memory for one more copy. A restore replaces the whole value. If the rest of
-/// your program shares the state through an `Arc`, implement [`StateMachine`], and restore the state in place.
+/// it removes entries from the log, so it needs memory for one more copy.
+///
+/// **Only what serde gives back is part of the state.** A restore replaces the whole value, so a skipped field returns to its
+/// default, and an `Arc` is no longer shared. A new cluster also restores the value that you start it with, so that such a loss
+/// shows at the first run. If the rest of your program shares the state, implement [`StateMachine`], and restore it in place.
 pub trait SimpleStateMachine: Default + Serialize + DeserializeOwned + Send + 'static {
     /// The commands that clients propose; see [`StateMachine::Command`].
     type Command: Serialize + DeserializeOwned;
@@ -118,12 +122,16 @@ pub trait SimpleStateMachine: Default + Serialize + DeserializeOwned + Send + 's
         None
     }
 
-    /// Returns a function that hashes the state; see [`StateMachine::fingerprint`]. The default hashes all serialized
-    /// fields, as [`fingerprint_of`] does. Override it if such a field may differ between nodes.
+    /// Returns a function that hashes the state; see [`StateMachine::fingerprint`]. The default takes a snapshot,
+    /// and passes what that gives back to [`fingerprint_of`]. Override it if such a field may differ between nodes.
     ///
     /// # Errors
     /// After an error, this node takes no part in the current comparison.
     fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        if codec::current_library_version() >= ROUND_TRIP_VERSION {
+            return Ok(Some(fingerprint_after_restore(self)));
+        }
+
         Ok(Some(match self.cheap_clone() {
             Some(clone) => fingerprint_in_background(clone),
             None => fingerprint_of(self),
@@ -134,6 +142,28 @@ pub trait SimpleStateMachine: Default + Serialize + DeserializeOwned + Send + 's
 /// Returns the old format, if the snapshot that this thread writes or reads has one.
 fn format_in_use<S: SimpleStateMachine>() -> Option<OldFormat<S>> {
     S::old_format(version::current()?)
+}
+
+/// Hashes the state as a restore would give it back, so that the hash does not depend on when the node was last restored.
+fn fingerprint_after_restore<S: SimpleStateMachine>(state: &S) -> FingerprintWriter {
+    let write = StateMachine::snapshot(state);
+    // The function runs on another thread, and perhaps after the next switch.
+    let versions = Versions {
+        library: codec::current_library_version(),
+        machine: version::current().unwrap_or_else(|| SimpleStateMachine::supported_version(state)),
+    };
+
+    Box::new(move |fingerprint| {
+        let restored: S = with_versions(versions, || {
+            let mut bytes = Vec::new();
+            write(&mut bytes)?;
+            match format_in_use() {
+                Some(old) => (old.read)(&mut bytes.as_slice()),
+                None => codec::read_state_from_slice(&bytes),
+            }
+        })?;
+        fingerprint_in_background(restored)(fingerprint)
+    })
 }
 
 impl<S: SimpleStateMachine> StateMachine for S {
@@ -164,6 +194,10 @@ impl<S: SimpleStateMachine> StateMachine for S {
 
     fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
         SimpleStateMachine::fingerprint(self)
+    }
+
+    fn is_simple(&self) -> bool {
+        true
     }
 
     fn snapshot_check(&self) -> SnapshotCheck {

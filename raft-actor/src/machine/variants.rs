@@ -140,6 +140,14 @@ pub(crate) fn hides_variants<C: DeserializeOwned>() -> bool {
     matches!(shape::<C>(), Shape::Hidden)
 }
 
+/// Returns the names of the variants or the fields of `C`, with their aliases. Other types have none.
+pub(crate) fn stored_names<C: DeserializeOwned>() -> &'static [&'static str] {
+    match shape::<C>() {
+        Shape::Enum(_, names) | Shape::Struct(names) => names,
+        Shape::Hidden | Shape::Other => &[],
+    }
+}
+
 fn shape<C: DeserializeOwned>() -> Shape {
     match call_catching_panic(|| C::deserialize(Probe).err()) {
         Ok(Some(shape)) => shape,
@@ -152,6 +160,7 @@ fn shape<C: DeserializeOwned>() -> Shape {
 #[error("{self:?}")]
 enum Shape {
     Enum(&'static str, &'static [&'static str]),
+    Struct(&'static [&'static str]),
     Hidden,
     Other,
 }
@@ -215,7 +224,7 @@ impl<'de> de::Deserializer<'de> for Probe {
         let first = fields.iter().take(1).map(|field| (*field, Self));
         match visitor.visit_map(MapDeserializer::new(first)) {
             Err(Shape::Enum(inner, _)) if inner == name => Err(Shape::Hidden),
-            _ => Err(Shape::Other),
+            _ => Err(Shape::Struct(fields)),
         }
     }
 

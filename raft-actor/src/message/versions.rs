@@ -24,7 +24,8 @@ pub struct VersionStatus {
     /// and is not the version of the crate. From version 1 on, commands, responses and snapshots encode `Some(None)`
     /// differently from `None`. From version 2 on, timers fire, subscribers see refusals, and replicas refuse commands
     /// that are nested more than 1,000 levels deep. Earlier versions accept 65,536 levels. From version 3 on, commands
-    /// of raft-actor-sqlite can use math functions.
+    /// of raft-actor-sqlite can use math functions. From version 4 on, their databases have checksums. From version 5 on, their
+    /// limits do not depend on a node's speed, and a `SimpleStateMachine` is hashed as a restore gives it back.
     pub library: u32,
     /// The highest version of the state machine that this node [supports](crate::StateMachine::supported_version).
     pub supported_machine: u32,

@@ -18,12 +18,11 @@ use super::join::request::{JoinAttempt, JoinListener, NextStep, RETRY_PAUSE, ans
 use super::join::{check_separators, prepare_node, record_admission};
 use super::spawn::PreparedNode;
 use crate::errors::JoinError;
+use crate::group::membership::joining::intent::Intent;
 use crate::group::membership::joining::list_start::{
     ListStart, StartDecision, WAIT_FOR_FIRST_NODE, WAIT_FOR_RECORD,
 };
-use crate::group::membership::joining::message::{
-    InquiryAnswer, InquiryRequest, MAX_ADDRESSES, check_cluster_name,
-};
+use crate::group::membership::joining::message::{InquiryAnswer, InquiryRequest, MAX_ADDRESSES};
 use crate::group::only_voter::CLUSTER_DETECTION_WAIT;
 use crate::machine::Machine;
 use crate::{Config, StartError};
@@ -70,7 +69,7 @@ pub(super) async fn prepare_from_list(
 
     start.founding_obstacle = Some(OBSTACLE_LISTENING.to_owned());
     let start = RefCell::new(start);
-    let config = prepared.config.clone();
+    let intent = Intent::of(&prepared.config);
     let incarnation = prepared.store.identity.incarnation;
     let mut listening = JoinListener::open(&mut prepared)?;
     let joining = JoinAttempt::new(&prepared, Vec::new());
@@ -102,7 +101,7 @@ pub(super) async fn prepare_from_list(
                     Some(InquiryRequest::Survey(asker)) => {
                         let answer = start.borrow_mut().answer(&asker);
                         // Sending fails only if the other node has stopped waiting.
-                        let _ = inquiry.reply.send(Ok(answer.encode_with_name(&config.cluster_name)));
+                        let _ = inquiry.reply.send(Ok(answer.encode_with_intent(&intent)));
                     }
                     _ => {
                         answer_inquiry(inquiry, incarnation, false, ANSWER_STARTING);
@@ -141,13 +140,13 @@ async fn become_member(
     let question = start.borrow().question();
     let addresses = start.borrow().other_addresses();
     let own = prepared.config.advertised_address().unwrap_or_default();
+    let intent = Intent::of(&prepared.config);
     joining.waits_until_reachable = true;
 
     let mut wait_log = WaitLog::new(own);
     loop {
         let tls = prepared.tls.as_ref();
-        let name = &prepared.config.cluster_name;
-        let answers = join_all(addresses.iter().map(|at| ask(at, &question, tls, name))).await;
+        let answers = join_all(addresses.iter().map(|at| ask(at, &question, tls, &intent))).await;
         let answers = addresses.iter().cloned().zip(answers).collect();
 
         let decision = start.borrow_mut().decide(&answers);
@@ -232,14 +231,14 @@ async fn ask(
     address: &str,
     question: &InquiryRequest,
     tls: Option<&Tls>,
-    cluster_name: &str,
+    intent: &Intent,
 ) -> Result<InquiryAnswer, String> {
     match inquire(address, question.encode(), tls, &Limits::default()).await {
-        Ok(bytes) => match InquiryAnswer::decode_with_name(&bytes) {
-            Some((answer @ InquiryAnswer::Starting(_), name)) => {
-                check_cluster_name(&name, cluster_name).map(|()| answer)
+        Ok(bytes) => match InquiryAnswer::decode_with_intent(&bytes) {
+            Some((answer @ InquiryAnswer::Starting(_), theirs)) => {
+                intent.check(&theirs).map(|()| answer)
             }
-            // The cluster name of a running node is checked later, before this node asks to join.
+            // The intent of a running node is checked later, before this node asks to join.
             Some((answer, _)) => Ok(answer),
             None => Err("its answer is invalid".to_owned()),
         },

@@ -19,6 +19,7 @@ mod machine_thread;
 pub(crate) mod parts;
 pub(crate) mod resources;
 pub(crate) mod shell;
+mod slow_start;
 pub(crate) mod spawn;
 pub(crate) mod threads;
 pub(crate) mod watched_store;

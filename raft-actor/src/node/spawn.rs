@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use actix::prelude::*;
 use raft_core::{ClusterId, NodeId, Raft, Recovered};
@@ -156,6 +157,7 @@ impl PreparedNode {
         };
 
         let has_machine = machine.is_some();
+        config.command_names = machine.as_ref().map_or_default(|it| it.command_names());
         if config.data_folder().is_none() && machine.is_some_and(|it| it.disk_hook().is_some()) {
             return Err(ConfigError::NoDataDir.into());
         }
@@ -229,7 +231,11 @@ impl PreparedNode {
 
     /// Restores the stored state into `machine`.
     fn recover(&mut self, machine: Option<Box<dyn Machine>>) -> Result<(), StartError> {
-        self.replica = recover_replica(machine, &self.store, &self.config)?;
+        self.replica = self.report_if_slow(|node| {
+            let mut replica = Replica::new(machine);
+            replica.replayed_index = Arc::clone(&node.replica.replayed_index);
+            recover_replica(replica, &node.store, &node.config)
+        })?;
         self.warn_of_unused_first_state();
         Ok(())
     }
@@ -237,9 +243,11 @@ impl PreparedNode {
     /// Makes the last calls to the state machine before [`run`](Self::run).
     pub(crate) fn finish_recovery(&mut self) -> Result<RecoveredState, StartError> {
         self.mark_first_state_as_imported();
-        let state = self.replica.prepare_to_run(&self.store)?;
-        self.replica.convert_if_only_voter(&self.store)?;
-        Ok(state)
+        self.report_if_slow(|node| {
+            let state = node.replica.prepare_to_run(&node.store)?;
+            node.replica.convert_if_only_voter(&node.store)?;
+            Ok(state)
+        })
     }
 
     /// Logs the settings that have no effect, because this node creates a cluster instead of joining one.

@@ -265,7 +265,11 @@ impl Node {
 
         // A simulated node has no cursors, so nothing depends on its failed reads.
         let read_limiter = ReadLimiter::new(config.propose_timeout, Default::default());
-        let mut replica = recover_replica(Some(Box::new(machine)), &opened, &config)?;
+        let mut replica = recover_replica(
+            crate::delivery::Replica::new(Some(Box::new(machine))),
+            &opened,
+            &config,
+        )?;
         let state = replica.prepare_to_run(&opened)?;
         // A start takes no simulated time, even if it has applied slow commands.
         TIME_SPENT.take();

@@ -142,7 +142,7 @@ impl Extraction {
 
         let opened = open_folder(folder, None, StoreKind::default())?;
         let config = Config::without_id().data_dir(folder);
-        let mut replica = recover_replica(Some(Box::new(machine)), &opened, &config).map_err(|error| {
+        let mut replica = recover_replica(crate::delivery::Replica::new(Some(Box::new(machine))), &opened, &config).map_err(|error| {
             if report.has_copied_database {
                 format!(
                     "{} has only its current database, which is too new. Start from a backup, and add this folder as a log",

@@ -263,7 +263,10 @@ async fn a_snapshot_in_the_old_format_is_checked() {
         }
     }
 
-    let raft = Raft::start_with(config(), Names::default()).await.unwrap();
+    // A newer cluster would already stop at its first entry.
+    let raft = Raft::start_with(config().at_library_version(4), Names::default())
+        .await
+        .unwrap();
     raft.apply::<Names>(&()).await.unwrap();
     let error = raft.take_snapshot().await.unwrap_err();
     assert!(

@@ -106,9 +106,7 @@ async fn a_refused_transfer_debits_nothing_on_any_node_or_in_a_replay() {
 #[tokio::test]
 async fn each_command_is_checked_once_after_the_timers_that_are_due() {
     let cluster = Cluster::in_folders(1);
-    let machine = Bank::default();
-    let checks = Arc::clone(&machine.checks);
-    let raft = cluster.handle_with(1, machine).await;
+    let raft = cluster.handle_with(1, Bank::default()).await;
     let bank = raft.of::<Bank>();
     for name in ["ann", "bob"] {
         bank.apply(&Command::Open(name.into())).await.unwrap();
@@ -121,6 +119,7 @@ async fn each_command_is_checked_once_after_the_timers_that_are_due() {
     assert_refused(paid, "bob has no account");
 
     assert_only_ann_with_all_her_money(&raft).await;
-    assert_eq!(checks.load(Ordering::SeqCst), 4);
+    let checks = bank.read(|bank| bank.checks.load(Ordering::SeqCst)).await;
+    assert_eq!(checks.unwrap().value, 4);
     raft.shutdown().await.unwrap();
 }

@@ -93,12 +93,15 @@ async fn start(cluster: &Cluster, machine: impl StateMachine) -> Raft {
     cluster.handle_with(1, machine).await
 }
 
+async fn threads_of<const IS_CLONED: bool>(raft: &Raft) -> Arc<RwLock<Vec<String>>> {
+    let read = raft.read(|probe: &Probe<IS_CLONED>| Arc::clone(&probe.threads));
+    read.await.unwrap().value
+}
+
 #[tokio::test]
 async fn commands_during_a_snapshot_are_applied_once_after_a_restart() {
     let cluster = Cluster::in_folders(1);
-    let machine = Probe::<false>::default();
-    let threads = Arc::clone(&machine.threads);
-    let raft = start(&cluster, machine).await;
+    let raft = start(&cluster, Probe::<false>::default()).await;
     let increment = async |times| {
         for _ in 0..times {
             raft.apply::<Probe<false>>(&None).await.unwrap();
@@ -106,7 +109,7 @@ async fn commands_during_a_snapshot_are_applied_once_after_a_restart() {
     };
     increment(20).await;
 
-    threads.write().unwrap().clear();
+    let threads = threads_of::<false>(&raft).await;
     let (snapshot, ()) = tokio::join!(raft.take_snapshot(), async {
         wait_until("the encoding", async || !threads.read().unwrap().is_empty()).await;
         increment(10).await;
@@ -170,10 +173,9 @@ async fn a_failure_to_encode_the_state_fails_only_that_snapshot_or_comparison() 
 #[tokio::test]
 async fn a_cheap_clone_is_encoded_and_hashed_on_other_threads() {
     let cluster = Cluster::in_folders(1);
-    let machine = Probe::<true>::default();
-    let threads = Arc::clone(&machine.threads);
-    let raft = start(&cluster, machine).await;
+    let raft = start(&cluster, Probe::<true>::default()).await;
     raft.apply::<Probe<true>>(&None).await.unwrap();
+    let threads = threads_of::<true>(&raft).await;
 
     raft.take_snapshot().await.unwrap();
     assert!(raft.compare().await.unwrap().covers_state);

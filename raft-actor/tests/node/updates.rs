@@ -232,7 +232,7 @@ async fn only_outcomes_from_before_library_version_2_can_be_unknown() {
     };
     assert_eq!(
         (to.machine, to.library, replay),
-        (MACHINE_VERSION, 4, false)
+        (MACHINE_VERSION, 5, false)
     );
     propose(&raft, &[note("b"), Command::Refuse]).await;
     raft.take_snapshot().await.unwrap();

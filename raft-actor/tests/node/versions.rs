@@ -103,7 +103,7 @@ async fn start(cluster: &Cluster, id: u64, supported: u32) -> Raft {
 async fn wait_for_version(raft: &Raft, machine: u32) -> VersionStatus {
     wait_for("the switch", async || {
         let versions = raft.versions().await.unwrap();
-        (versions.machine == machine && versions.library == 4).then_some(versions)
+        (versions.machine == machine && versions.library == 5).then_some(versions)
     })
     .await
 }
@@ -184,7 +184,7 @@ async fn a_new_cluster_with_a_hold_starts_at_the_newest_library_version() {
     let node = start(&cluster, 1, 1).await;
     node.apply::<VersionedMachine>(&None).await.unwrap();
     let versions = node.versions().await.unwrap();
-    assert_eq!((versions.machine, versions.library), (0, 4));
+    assert_eq!((versions.machine, versions.library), (0, 5));
 }
 
 #[tokio::test(flavor = "multi_thread")]

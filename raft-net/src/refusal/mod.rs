@@ -211,7 +211,7 @@ pub enum Refusal {
         /// The node that is not a member.
         node: NodeId,
     },
-    /// The accepting node is still joining the cluster and not ready for connections. The other node tries again
+    /// The accepting node is still joining the cluster or restoring its state, and is not ready for connections. The other node tries again
     /// automatically.
     #[error(
         "the accepting node is still joining the cluster, and is not ready for connections yet"

@@ -26,7 +26,7 @@ const READS: [&str; 3] = [
 ];
 
 /// Returns the folder of a closed database with checksums.
-fn closed_database() -> TempDir {
+pub(super) fn closed_database() -> TempDir {
     let mut replica = Replica::new();
     replica.apply(1, &[Command::Migrations(vec![DATA.into()])]);
 
@@ -37,7 +37,7 @@ fn closed_database() -> TempDir {
     replica.folder
 }
 
-fn copy_of(folder: &TempDir) -> TempDir {
+pub(super) fn copy_of(folder: &TempDir) -> TempDir {
     let copy = tempfile::tempdir().unwrap();
     for name in ["db", "db-checksums"] {
         fs::copy(folder.path().join(name), copy.path().join(name)).unwrap();
@@ -52,7 +52,7 @@ fn overwrite(folder: &Path, offset: usize, bytes: &[u8]) {
 }
 
 /// Returns the result of each read, of a command that reads and writes everything, and of a restored snapshot.
-fn observe(replica: &mut Replica) -> Vec<Result<String, Option<Damage>>> {
+pub(super) fn observe(replica: &mut Replica) -> Vec<Result<String, Option<Damage>>> {
     let of_fatal = |error: Fatal| Damage::of(&*error);
     let mut results: Vec<_> = READS
         .iter()

@@ -42,7 +42,7 @@ async fn switch<A: Application>(nodes: &[Db<A>]) {
     }
     for db in nodes {
         wait_until("the switch", async || {
-            db.raft().versions().await.unwrap().library == 4
+            db.raft().versions().await.unwrap().library >= 4
         })
         .await;
     }

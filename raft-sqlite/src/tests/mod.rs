@@ -12,6 +12,7 @@ mod files;
 mod fingerprints;
 mod generated;
 mod http;
+mod limits;
 mod migrations;
 mod new_release;
 mod reads;
@@ -19,7 +20,10 @@ mod releases;
 mod replica;
 mod restarts;
 mod scenarios;
+#[cfg(target_os = "linux")]
+mod stacks;
 mod time;
+mod wal_damage;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -183,7 +183,8 @@ async fn a_node_warns_until_the_samples_are_deleted() {
 /// Returns the text of the warning at the start of a node with this `setup`.
 fn warning_for(setup: crate::copy::Setup) -> Option<String> {
     let folder = tempfile::tempdir().unwrap();
-    let writer = Writer::open(&folder.path().join("db"), setup, "").unwrap();
+    let db = crate::ffi::open(&folder.path().join("db"), Default::default()).unwrap();
+    let writer = Writer::open(db, setup, "").unwrap();
     writer.risks.warning().map(|warning| warning.to_string())
 }
 

@@ -18,10 +18,10 @@ impl Database {
     fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("db");
-        let writer = ffi::open(&file, OpenFlags::default()).unwrap();
+        let pool = Arc::new(Pool::new(file, folder.path().to_owned(), |_| Ok(())).unwrap());
+        let writer = pool.connect(OpenFlags::default()).unwrap();
         let sql = "PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF; CREATE TABLE a (x)";
         writer.execute_batch(sql).unwrap();
-        let pool = Arc::new(Pool::new(file, false, folder.path().to_owned(), |_| Ok(())));
         Self {
             writer,
             pool,
@@ -100,7 +100,7 @@ fn a_query_postpones_the_copy_and_keeps_its_state() {
     let mut db = Database::new();
     let worker = db.worker();
     db.insert(1);
-    let pinned = crate::copy::open_pinned(&db.pool.file).unwrap();
+    let pinned = db.pool.connect_pinned().unwrap();
     db.insert(SYNC_BYTES);
     assert!(!checkpoint(&worker.db, "TRUNCATE").unwrap());
     assert!(!worker.copy(0).unwrap());

@@ -25,6 +25,10 @@ const STATEMENTS: [&str; 12] = [
     "no SQL",
 ];
 
+/// Library version 5 refuses this statement because of its memory.
+const LARGE_VALUE: &str = "WITH n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n LIMIT 300)
+    SELECT length(jsonb_group_array(hex(zeroblob(500000)))) FROM n";
+
 /// Returns the final state.
 pub(crate) async fn record(config: Config, takes_snapshot: bool) -> Result<Vec<String>> {
     let raft = lead(config, Db::<History>::with(Options::new())).await?;
@@ -47,6 +51,9 @@ pub(crate) async fn record(config: Config, takes_snapshot: bool) -> Result<Vec<S
     proposer.pass_time(2000, &run("SELECT 1")).await?;
 
     use_sql(&db, &mut proposer).await?;
+    if cfg!(feature = "version-5") {
+        proposer.propose("large value", &run(LARGE_VALUE)).await?;
+    }
 
     // In version 2, this timer waits for the switch to version 3.
     let timer = Command::SetTimer {

@@ -235,6 +235,9 @@ impl Config {
     /// There is one exception, so that a node can lose its folder during the rolling restart that introduces the
     /// name. If either the new node or the member has no name, the new node still joins a cluster that expects it.
     /// A cluster expects a node if it invites that node, or tries to connect to a member at that node's address.
+    ///
+    /// Without a name, a new node also stays away from the nodes of another program: one whose command is an enum or a
+    /// struct that has no variant or field in common with its own.
     #[must_use]
     pub fn cluster_name(mut self, name: impl Into<String>) -> Self {
         self.cluster_name = name.into();

@@ -6,7 +6,7 @@ use raft_core::{Entry, LogIndex, Violation};
 use super::outcomes::AppliedCommand;
 use super::{Batch, Replica};
 use crate::ledger::time_of_day::ClockReading;
-use crate::ledger::{ApplyStep, EntryOutcome, OutOfOrder, Versions};
+use crate::ledger::{ApplyStep, EntryOutcome, OutOfOrder, ROUND_TRIP_VERSION, Versions};
 use crate::machine::disk::hook::MachineCall;
 use crate::machine::disk::prefix::is_migration_check;
 use crate::machine::{EntryContext, call_catching_panic, codec, encoding_failure};
@@ -88,6 +88,10 @@ impl Replica {
                     };
                     drop(self.call(batch, index, switch)?);
                 }
+
+                if is_new_cluster && to.library >= ROUND_TRIP_VERSION {
+                    self.restore_first_value(index)?;
+                }
                 Ok(None)
             }
             ApplyStep::Run { .. } if self.machine.is_none() && self.journal.is_none() => self
@@ -102,6 +106,27 @@ impl Replica {
                 self.ledger.record_response(answer).map(Some).map_err(bug)
             }
         }
+    }
+
+    /// Passes the value of a [`SimpleStateMachine`](crate::SimpleStateMachine) through a snapshot. What a restore loses, such
+    /// as a shared `Arc` or a skipped field, is then missing from the first command on, and not only months later.
+    #[cold]
+    fn restore_first_value(&mut self, index: LogIndex) -> Result<(), NodeFailure> {
+        let is_simple = self.machine.as_ref().is_some_and(|it| it.is_simple());
+        if !is_simple || self.keeps_first_value {
+            return Ok(());
+        }
+
+        let mut state = Vec::new();
+        self.write_state(&mut state)
+            .map_err(|error| error.to_string())
+            .and_then(|()| self.put_back(&state))
+            .map_err(|why| NodeFailure::StateMachine {
+                index,
+                message: format!("it cannot restore a snapshot of its first state, so correct its serde attributes: {why}"),
+            })?;
+        self.ledger.track_deadline(self.deadline_ms);
+        Ok(())
     }
 
     /// Passes a command to the state machine, and records its outcome.

@@ -111,6 +111,7 @@ impl Replica {
         let first = self.last_applied().index.0 + 1;
         for index in first..=record.last {
             let entry = entries.next(LogIndex(index))?;
+            self.publish_replay(entry.id.index);
             if self.check_switch(&entry) {
                 // The database has already passed this switch, so even reads must not use it.
                 self.upgrade_stall = Stall::StateNotRestored;

@@ -4,6 +4,8 @@
 //!
 //! Invariant: only entries that this node has applied before are applied, because only those are known to be committed.
 
+use std::sync::atomic::Ordering;
+
 use raft_core::{Entry, LogId, LogIndex, Recovered, Term};
 use raft_storage::{LogReader, OpenedStore};
 
@@ -11,7 +13,6 @@ use super::outcomes::{Outcomes, StoredOutcomes};
 use super::replay::MAX_READ_BYTES;
 use super::{RecoverError, Replica};
 use crate::ledger::Ledger;
-use crate::machine::Machine;
 use crate::machine::snapshot_file;
 use crate::machine::stack;
 use crate::shared::message::RecoveredState;
@@ -178,6 +179,10 @@ impl Replica {
         Ok(())
     }
 
+    pub(super) fn publish_replay(&self, index: LogIndex) {
+        self.replayed_index.store(index.0, Ordering::Relaxed);
+    }
+
     /// Applies `entries` as one batch. It ends early if its record is full, or at an entry that needs a newer program.
     fn apply_entries(
         &mut self,
@@ -190,6 +195,7 @@ impl Replica {
                     && let Some(entry) = entries.next()
                     && !replica.check_stall(&entry)
                 {
+                    replica.publish_replay(entry.id.index);
                     replica.apply(&entry, batch)?;
                     replica.replayed_bytes += entry.size_bytes() as u64;
                 }
@@ -199,17 +205,16 @@ impl Replica {
     }
 }
 
-/// Recovers the replicated state from the snapshot or from the state machine's own storage. A node does this before it
+/// Recovers the state of a new replica from the snapshot or from the state machine's own storage. A node does this before it
 /// founds or joins a cluster, so that a node that cannot start replaces no member.
 ///
 /// # Errors
 /// The state cannot be restored, or does not match the log.
 pub(crate) fn recover_replica(
-    machine: Option<Box<dyn Machine>>,
+    mut replica: Replica,
     opened: &OpenedStore,
     config: &Config,
 ) -> Result<Replica, StartError> {
-    let mut replica = Replica::new(machine);
     replica.compares_responses = config.compare_responses;
     replica.outcomes = Outcomes::new(
         load_outcomes(opened),

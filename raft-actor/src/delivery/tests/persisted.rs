@@ -16,7 +16,11 @@ fn count_after_start(
         persisted: Some(replica_after(applied).ledger.encode().into()),
         ..Counter::default()
     };
-    let replica = recover_replica(Some(Box::new(counter)), opened, &Config::without_id())?;
+    let replica = recover_replica(
+        crate::delivery::Replica::new(Some(Box::new(counter))),
+        opened,
+        &Config::without_id(),
+    )?;
     Ok(replica.read_state().machine::<Counter>().unwrap().count)
 }
 

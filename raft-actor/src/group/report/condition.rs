@@ -142,6 +142,11 @@ fn unreachable(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Finding
             format!("has been unreachable for {time}{cause}"),
         )
     };
+    if evidence.refusal == Some(&Refusal::Joining) {
+        let predicate = "is starting, so it restores its state, replays its log or waits to join";
+        let finding = Finding::new(Kind::Unreachable, "starting", predicate);
+        return Some(finding.remedy("see its log for the progress"));
+    }
     if let Some(refusal) = evidence.refusal {
         let cause = format!(". Node {} reports: {refusal}", evidence.observer);
         return Some(with_cause(&cause));

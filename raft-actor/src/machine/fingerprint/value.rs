@@ -28,6 +28,9 @@ const BYTES_PER_VALUE: usize = 8;
 /// - The type of a number, the sign of zero, the bits of a NaN, and a `Some` around `None`.
 /// - Fields that are empty, zero, `false` or `None`. So a new release can add such a field with `#[serde(default)]`.
 ///   For any other change to the state's type, raise [`supported_version`](crate::StateMachine::supported_version).
+///
+/// Pass only what your `restore` gives back. A field with `#[serde(skip_deserializing)]` is hashed, so a node that has restored
+/// a snapshot would differ. [`check_by_fingerprint`](crate::testing::check_by_fingerprint) finds that mistake.
 pub fn fingerprint_of<T: Serialize>(state: &T) -> FingerprintWriter {
     // This fingerprint has no rate limit, because commands wait for it.
     let mut own = Fingerprint::default();

@@ -18,8 +18,9 @@ use crate::StartError;
 use crate::config::step::{Step, StepHook};
 use crate::error::join::{ANSWER_JOINING, LEADER_AT_PREFIX, NO_LEADER_ADVICE, all_wait_to_join};
 use crate::errors::JoinError;
+use crate::group::membership::joining::intent::Intent;
 use crate::group::membership::joining::message::{
-    self, InquiryAnswer, InquiryRequest, JoinRequest, MAX_ADDRESSES, Welcome, check_cluster_name,
+    self, InquiryAnswer, InquiryRequest, JoinRequest, MAX_ADDRESSES, Welcome,
     decode_incarnation as incarnation_of, unknown_request_refusal,
 };
 use crate::node::attempt::ResourceGuard;
@@ -154,7 +155,7 @@ impl GuardedListener {
 pub(crate) struct JoinAttempt {
     request: JoinRequest,
     seed_addresses: Vec<String>,
-    cluster_name: String,
+    intent: Intent,
     /// The cluster that has invited this node, or has tried to connect to a member at this node's address.
     pub(crate) expected_by: watch::Sender<Option<ClusterId>>,
     tls: Option<Tls>,
@@ -188,7 +189,7 @@ impl JoinAttempt {
         Self {
             request: JoinRequest::from_config(config, incarnation),
             seed_addresses,
-            cluster_name: config.cluster_name.clone(),
+            intent: Intent::of(config),
             expected_by: watch::Sender::new(None),
             tls: prepared.tls.clone(),
             test_hook: config.steps,
@@ -351,11 +352,10 @@ impl JoinAttempt {
             return Ok(false);
         };
 
-        let ours = &self.cluster_name;
-        let checked = match InquiryAnswer::decode_with_name(&bytes) {
+        let checked = match InquiryAnswer::decode_with_intent(&bytes) {
             Some((InquiryAnswer::Wait { why, .. }, _)) => Err(why),
-            Some((InquiryAnswer::Nodes(_), name)) if name.is_empty() || ours.is_empty() => Ok(()),
-            Some((_, name)) => check_cluster_name(&name, ours),
+            Some((InquiryAnswer::Nodes(_), theirs)) => self.intent.check_expected(&theirs),
+            Some((_, theirs)) => self.intent.check(&theirs),
             None => Err("its answer is invalid".to_owned()),
         };
         if let Err(why) = checked {

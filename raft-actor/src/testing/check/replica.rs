@@ -95,7 +95,9 @@ impl TestReplica {
         folder: Option<Folder>,
         entries: &[Entry],
     ) -> Result<Self, String> {
-        let replica = Replica::new(Some(new_machine()));
+        let mut replica = Replica::new(Some(new_machine()));
+        // The check must see what a restore loses, and an older cluster starts in this way too.
+        replica.keeps_first_value = true;
         let store = open_store(entries)?;
         let mut this = Self { replica, folder };
 

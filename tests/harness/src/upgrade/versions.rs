@@ -75,21 +75,26 @@ pub(super) fn switch(replicas: &Replicas) -> Result<()> {
 }
 
 /// Restarts the node in `slot` with the released build after a [`switch`] to a version that this build lacks, and then
-/// upgrades it again. The released build must refuse the folder.
+/// upgrades it again. The released build must apply nothing after the switch.
 pub(super) fn expect_refused_rollback(
     setup: &Setup<'_>,
     replicas: &Replicas,
     slot: &Slot,
 ) -> Result<()> {
     slot.kill()?;
+    let earlier_bytes = slot.read_log().len();
     slot.set_harness(Some(setup.builds.released("harness")));
     replicas.start(slot, &[])?;
 
-    let status = slot.wait_exit()?;
-    let log = slot.log_tail();
-    ensure!(
-        !status.success() && log.contains("use the newer program"),
-        "the released build has not refused the folder of {slot} ({status}):\n{log}"
-    );
+    replicas.wait_until(
+        &format!("the released build in {slot} to wait for its upgrade"),
+        || {
+            let log = slot.read_log();
+            let new = log.get(earlier_bytes..)?;
+            new.contains("Start this node with the newer program")
+                .then_some(())
+        },
+    )?;
+    slot.kill()?;
     setup.start(replicas, slot, Build::Current)
 }

@@ -15,6 +15,7 @@ use raft_core::{Incarnation, NodeId};
 use raft_net::{Inquiry, PeerCertificate, Refusal};
 use tokio::sync::oneshot;
 
+use super::intent::Intent;
 use super::message::{
     self, InquiryAnswer, InquiryRequest, JoinRequest, Welcome, unknown_request_refusal,
 };
@@ -122,7 +123,7 @@ impl<P: Ports> Group<P> {
             }
         };
 
-        let answer = answer.encode_with_name(&self.view.config.cluster_name);
+        let answer = answer.encode_with_intent(&Intent::of(&self.view.config));
         // Sending fails only if the other node has stopped waiting.
         let _ = inquiry.reply.send(Ok(answer));
     }

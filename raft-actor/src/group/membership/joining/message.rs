@@ -3,7 +3,7 @@
 //! Each message consists of a version and a body. A node refuses versions and message kinds that it does not know.
 //! Requests carry no abilities, so a node that is too old can be admitted, and is then refused by every handshake.
 //!
-//! An answer can be followed by the sender's [cluster name](Config::cluster_name).
+//! An answer can be followed by the sender's [`Intent`].
 
 use std::collections::BTreeSet;
 
@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
 
+use super::intent::Intent;
 use crate::Config;
 
 const ENCODING_VERSION: u8 = 1;
@@ -230,40 +231,22 @@ impl InquiryAnswer {
         decode(bytes)
     }
 
-    /// Encodes the answer, followed by the cluster name unless that is empty.
-    pub(crate) fn encode_with_name(&self, cluster_name: &str) -> Bytes {
-        if cluster_name.is_empty() {
-            return self.encode();
-        }
-
-        let name = rmp_serde::to_vec(cluster_name).unwrap_or_default();
-        [&self.encode()[..], &name].concat().into()
+    /// Encodes the answer, followed by the cluster name and the names of the commands.
+    pub(crate) fn encode_with_intent(&self, intent: &Intent) -> Bytes {
+        let name = rmp_serde::to_vec(&intent.cluster_name).unwrap_or_default();
+        let commands = rmp_serde::to_vec(&intent.command_names).unwrap_or_default();
+        [&self.encode()[..], &name, &commands].concat().into()
     }
 
-    /// Decodes an answer and the cluster name, which is empty if the sender has none.
-    pub(crate) fn decode_with_name(mut bytes: &[u8]) -> Option<(Self, String)> {
+    /// Decodes an answer and the intent, whose missing parts are empty.
+    pub(crate) fn decode_with_intent(mut bytes: &[u8]) -> Option<(Self, Intent)> {
         let (version, answer): (u8, Self) = rmp_serde::from_read(&mut bytes).ok()?;
-        let name = rmp_serde::from_slice(bytes).unwrap_or_default();
-        (version == ENCODING_VERSION).then_some((answer, name))
+        let intent = Intent {
+            cluster_name: rmp_serde::from_read(&mut bytes).unwrap_or_default(),
+            command_names: rmp_serde::from_read(&mut bytes).unwrap_or_default(),
+        };
+        (version == ENCODING_VERSION).then_some((answer, intent))
     }
-}
-
-/// Checks that another node has this node's cluster name. The error is the text for the log.
-pub(crate) fn check_cluster_name(theirs: &str, ours: &str) -> Result<(), String> {
-    if theirs == ours {
-        return Ok(());
-    }
-
-    let describe = |name: &str| match name {
-        "" => "not set".to_owned(),
-        name => format!("{name:?}"),
-    };
-    let theirs = describe(theirs);
-    let ours = describe(ours);
-    Err(format!(
-        "its `cluster_name` is {theirs}, but this node's is {ours}: correct the address or, if both nodes belong in \
-         the same cluster, this node's setting"
-    ))
 }
 
 pub(crate) fn decode_incarnation(number: &EncodedId) -> Incarnation {
@@ -355,10 +338,22 @@ mod tests {
         ];
         for answer in answers {
             for name in ["", "shop"] {
-                let bytes = answer.encode_with_name(name);
+                let intent = Intent {
+                    cluster_name: name.to_owned(),
+                    command_names: vec!["Put".to_owned()],
+                };
+                let bytes = answer.encode_with_intent(&intent);
                 assert_eq!(InquiryAnswer::decode(&bytes).as_ref(), Some(&answer));
-                let named = Some((answer.clone(), name.to_owned()));
-                assert_eq!(InquiryAnswer::decode_with_name(&bytes), named);
+                assert_eq!(
+                    InquiryAnswer::decode_with_intent(&bytes),
+                    Some((answer.clone(), intent))
+                );
+
+                // The previous release reads the name in this way, and appends nothing if it has none.
+                let after_answer = &bytes[answer.encode().len()..];
+                assert_eq!(rmp_serde::from_slice::<String>(after_answer).unwrap(), name);
+                let unnamed = InquiryAnswer::decode_with_intent(&answer.encode());
+                assert_eq!(unnamed, Some((answer.clone(), Intent::default())));
             }
         }
     }

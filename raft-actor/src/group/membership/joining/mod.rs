@@ -13,6 +13,7 @@
 //! - Nothing from a node that is not a peer reaches the protocol.
 
 mod admission;
+pub(crate) mod intent;
 mod invite;
 pub(crate) mod list_start;
 mod maintenance;

@@ -1,0 +1,135 @@
+//! The methods of the VFS that let [`Frames`](crate::wal::frames::Frames) verify a node's WAL: at each read, and before each copy into the database.
+
+use std::ffi::{c_int, c_void};
+use std::io::{self, ErrorKind};
+use std::{ptr, slice};
+
+use rusqlite::ffi::{self, sqlite3_file};
+
+use super::{data_of, read_unchecked, report_damage, write_file};
+use crate::wal::frames::PlannedCopy;
+
+/// The layout of the index of the WAL in shared memory, from <https://sqlite.org/walformat.html>.
+const INDEX_REGION_BYTES: c_int = 32 << 10;
+const PAGE_BYTES_OFFSET: usize = 14;
+const SALT_OFFSET: usize = 32;
+const COPIED_FRAMES_OFFSET: usize = 96;
+const ATTEMPTED_FRAMES_OFFSET: usize = 128;
+
+/// Implements [`ReadAt`](crate::wal::frames::ReadAt).
+///
+/// # Safety
+/// `wal` must be an open file of this VFS.
+unsafe fn read_at(wal: *mut sqlite3_file, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+    let len = buffer.len() as c_int;
+    // SAFETY: The buffer has `len` bytes.
+    match unsafe { read_unchecked(wal, buffer.as_mut_ptr().cast(), len, offset as i64) } {
+        ffi::SQLITE_OK => Ok(()),
+        ffi::SQLITE_IOERR_SHORT_READ => Err(ErrorKind::UnexpectedEof.into()),
+        code => Err(io::Error::other(ffi::Error::new(code))),
+    }
+}
+
+pub(super) unsafe extern "C" fn read(
+    wal: *mut sqlite3_file,
+    bytes: *mut c_void,
+    len: c_int,
+    offset: i64,
+) -> c_int {
+    // SAFETY: Only `open_file` installs this method. The default VFS fills all `len` bytes, with zeros beyond the end of the file.
+    unsafe {
+        let code = read_unchecked(wal, bytes, len, offset);
+        let is_filled = matches!(code, ffi::SQLITE_OK | ffi::SQLITE_IOERR_SHORT_READ);
+        let Some(frames) = data_of(wal).frames.as_ref().filter(|_| is_filled) else {
+            return code;
+        };
+
+        let bytes = slice::from_raw_parts_mut(bytes.cast::<u8>(), len as usize);
+        match frames.is_intact(bytes, offset as u64, &|to, at| read_at(wal, to, at)) {
+            Ok(true) => code,
+            Err(error) if error.kind() != ErrorKind::UnexpectedEof => ffi::SQLITE_IOERR_READ,
+            _ => report_damage(bytes),
+        }
+    }
+}
+
+pub(super) unsafe extern "C" fn write(
+    wal: *mut sqlite3_file,
+    bytes: *const c_void,
+    len: c_int,
+    offset: i64,
+) -> c_int {
+    // SAFETY: Only `open_file` installs this method, and SQLite passes `len` bytes.
+    unsafe {
+        if let Some(frames) = &data_of(wal).frames {
+            let bytes = slice::from_raw_parts(bytes.cast(), len as usize);
+            frames.on_write(bytes, offset as u64);
+        }
+        write_file(wal, bytes, len, offset)
+    }
+}
+
+/// Receives the requests to the database file, which include the start and the end of each copy.
+pub(super) unsafe extern "C" fn control_database(
+    database: *mut sqlite3_file,
+    request: c_int,
+    argument: *mut c_void,
+) -> c_int {
+    // SAFETY: Only `open_file` installs this method. The arguments are passed on unchanged.
+    unsafe {
+        let data = data_of(database);
+        match request {
+            // SQLite ignores the result of this request, so the first write returns it.
+            ffi::SQLITE_FCNTL_CKPT_START => data.write_error.set(prepare_copy(database)),
+            ffi::SQLITE_FCNTL_CKPT_DONE => data.write_error.set(ffi::SQLITE_OK),
+            _ => {}
+        }
+
+        match (*data.base).xFileControl {
+            Some(control) => control(database, request, argument),
+            None => ffi::SQLITE_NOTFOUND,
+        }
+    }
+}
+
+/// Returns the code with which the copy must fail, or `SQLITE_OK`.
+///
+/// # Safety
+/// `database` must be a file of this VFS whose copy SQLite has just announced. So its WAL is open, and its index is mapped.
+unsafe fn prepare_copy(database: *mut sqlite3_file) -> c_int {
+    // SAFETY: The index is aligned, and larger than the offsets. SQLite's locks keep these fields unchanged during a copy.
+    let prepared = unsafe {
+        let data = data_of(database);
+        let (Some(frames), Some(map)) = (&data.frames, (*data.base).xShmMap) else {
+            return ffi::SQLITE_IOERR_SHMMAP;
+        };
+
+        let mut index = ptr::null_mut();
+        if map(database, 0, INDEX_REGION_BYTES, 0, &mut index) != ffi::SQLITE_OK || index.is_null()
+        {
+            return ffi::SQLITE_IOERR_SHMMAP;
+        }
+
+        let frames_at = |offset| u64::from(index.byte_add(offset).cast::<u32>().read_volatile());
+        let page_bytes = index.byte_add(PAGE_BYTES_OFFSET).cast::<u16>();
+        let copy = PlannedCopy {
+            salt: index
+                .byte_add(SALT_OFFSET)
+                .cast::<[u8; 8]>()
+                .read_volatile(),
+            page_bytes: match page_bytes.read_volatile() {
+                1 => 1 << 16,
+                bytes => bytes.into(),
+            },
+            frames: frames_at(COPIED_FRAMES_OFFSET)..frames_at(ATTEMPTED_FRAMES_OFFSET),
+        };
+        frames.prepare_copy(&copy, &|to, at| read_at(data.wal.get(), to, at))
+    };
+
+    match prepared.map_err(|error| error.kind()) {
+        Ok(true) => ffi::SQLITE_OK,
+        Ok(false) | Err(ErrorKind::UnexpectedEof) => ffi::SQLITE_IOERR_DATA,
+        Err(ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => ffi::SQLITE_FULL,
+        Err(_) => ffi::SQLITE_IOERR,
+    }
+}
