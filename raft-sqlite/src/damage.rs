@@ -16,9 +16,9 @@ use crate::{Error, ffi, full_disk, schema, stack};
 /// Replaces SQLite's text for `SQLITE_IOERR_DATA`, which is "disk I/O error".
 pub(crate) const WRONG_CHECKSUM: &str = "a page of the database has a wrong checksum, because the disk has changed it, or a program has opened the file for writing";
 /// Another program that recovers the WAL copies its pages without their checksums.
-const AFTER_OTHER_PROGRAM: &str = "If a program such as sqlite3 has opened it without `-readonly`, for example after a crash, stop the \
-    node, delete the file `state/N/db-checksums` in its data folder, with the highest N, and start it again. That loses no data, \
-    but would hide a value that the disk has changed";
+const AFTER_OTHER_PROGRAM: &str = "If a program such as sqlite3 has opened it without `-readonly`, for example after a crash, \
+    delete the file `state/N/db-checksums` with the highest N in the stopped node's data folder, and start the node. That loses no \
+    data, but would hide a value that the disk has changed";
 
 /// Returns the damage that an extended result code reports.
 pub(crate) fn of_code(code: i32) -> Option<Damage> {

@@ -1,7 +1,8 @@
 //! Measures the work of one command against its limits. The limits on [memory](crate::memory) have their own module.
 //!
-//! Invariant: from library version 5 on, only the steps of SQLite's virtual machine decide an ordinary statement, because they
-//! are the same on every node. The other limits end statements whose single steps take much time or disk space.
+//! From library version 5 on, the steps of SQLite's virtual machine decide, because they are the same on every node. The other
+//! limits end statements whose single steps take much time or disk space. The pages depend on how densely a node's file is
+//! packed, but SQLite has no count of the bytes in the changed rows.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

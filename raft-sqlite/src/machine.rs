@@ -32,7 +32,8 @@ use crate::wal::WalCopier;
 use crate::writer::{Outcome, Writer};
 use crate::{
     Application, Connection, Context, Error, Reader, SqlOnly, checksum, compact, console, copy,
-    ffi, fingerprint, full_disk, math, migration, rules, schema, schema_check, stack, statement,
+    ffi, fingerprint, full_disk, limits, math, migration, rules, schema, schema_check, stack,
+    statement,
 };
 
 const DATABASE: &str = "db";
@@ -128,7 +129,12 @@ impl<A> Sqlite<A> {
         };
 
         if let Some(detail) = detail {
-            tracing::debug!(%index, "refused a command: {detail}");
+            // The caller of such a command has often stopped waiting.
+            if reason == limits::TOO_COSTLY {
+                tracing::warn!(%index, "refused a command: {detail}");
+            } else {
+                tracing::debug!(%index, "refused a command: {detail}");
+            }
             if self.details.len() == MAX_DETAILS {
                 self.details.pop_front();
             }

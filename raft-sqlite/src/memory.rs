@@ -16,13 +16,15 @@ use crate::limits::MIGRATION_FACTOR;
 
 /// No page of a cache is this large.
 const LARGE_ALLOCATION_BYTES: usize = 128 << 10;
-/// The longest JSONB value needs up to six times its length as text, in a buffer that doubles when it grows.
-const MAX_VALUES_BYTES: i64 = 256 << 20;
+/// The longest JSONB value needs up to six times its length as text, in a buffer that doubles when it grows. Each large sort
+/// takes the size of the cache. The limit is no multiple of that size, because a cache's hash table can count as large too.
+const MAX_VALUES_BYTES: i64 = 300 << 20;
 const MAX_TOTAL_BYTES: i64 = 512 << 20;
 /// The writer's cache. The limits include a cache and a sorter of this size.
 const DEFAULT_CACHE_BYTES: i64 = 32 << 20;
 
-pub(crate) const TOO_MUCH: &str = "SQLite can use 256 MiB of memory for values, and 512 MiB in all";
+pub(crate) const TOO_MUCH: &str =
+    "SQLite can use 300 MiB of memory for values and sorting, and 512 MiB in all";
 
 thread_local! {
     static BUDGET: Cell<Option<Budget>> = const { Cell::new(None) };

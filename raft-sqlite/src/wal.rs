@@ -52,8 +52,8 @@ const KEPT_FILE_BYTES: u64 = 32 << 20;
 /// After this time without a transaction, the WAL is emptied. The thread also releases the [stacks](stack) that were unused
 /// for this long.
 const QUIET_TIME: Duration = Duration::from_secs(1);
-const DAMAGED_FRAME: &str = "a page in the WAL has a wrong checksum, because the disk has changed it. If the log still has the \
-    entries in the WAL, a restart applies them again";
+const DAMAGED_FRAME: &str =
+    "a page in the WAL has a wrong checksum, because the disk has changed it";
 
 thread_local! {
     /// The database in which this thread has last begun a transaction.

@@ -1,9 +1,10 @@
 // What the page offers an administrator, and when it withdraws an offer.
 
 import assert from "node:assert/strict";
+import { dirname, join } from "node:path";
 import { test } from "node:test";
 import { checkAppearance, waitForText } from "./browser.mjs";
-import { startCluster, startDemo } from "./cluster.mjs";
+import { DEMO_CHAT, Program, call, eventually, freePorts, newFolder, startCluster, startDemo } from "./cluster.mjs";
 import { chooseAction, open } from "./page.mjs";
 
 test("the demo does not offer to remove the node that runs it", async (t) => {
@@ -28,7 +29,14 @@ test("a confirmation says that its figures are old when the page loses its node"
 });
 
 test("the page compares the replicas", async (t) => {
-  const page = await open(t, (await startCluster(t)).leader.url);
+  // The chat has no state machine.
+  const port = await freePorts(2), address = `127.0.0.1:${port}`, url = `http://127.0.0.1:${port + 1}`;
+  const args = ["--at", address, "--cluster-start", address, "--data", newFolder(), "--http", new URL(url).host];
+  const kv = new Program(args, join(dirname(DEMO_CHAT), "kv"));
+  t.after(() => kv.kill());
+  await eventually(async () => assert.ok((await call(`${url}/v1/node`)).leader));
+
+  const page = await open(t, url);
   await page.getByRole("button", { name: "Compare the replicas" }).click();
   await checkAppearance(page, "compare");
   await page.getByRole("button", { name: "Confirm" }).click();

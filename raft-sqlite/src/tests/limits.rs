@@ -179,11 +179,28 @@ fn a_statement_that_needs_too_much_memory_is_refused_and_its_batch_continues() {
         .unwrap();
 }
 
-/// Needs 300 MB for its values.
+/// With small pages, the hash table of the cache is a large allocation, which only a cold cache has to make.
+#[test]
+fn several_large_sorts_succeed_even_with_a_cold_cache() {
+    let folder = tempfile::tempdir().unwrap();
+    let rows = "WITH n(k) AS (VALUES (1) UNION ALL SELECT k + 1 FROM n LIMIT 24000) SELECT k, zeroblob(900) AS v FROM n";
+    let setup = format!("PRAGMA page_size = 2048; CREATE TABLE s AS {rows}");
+    Connection::open(folder.path().join("db"))
+        .unwrap()
+        .execute_batch(&setup)
+        .unwrap();
+
+    let report = ["SELECT k % 2, length(max(v)) FROM s GROUP BY 1"; 8].join(" UNION ALL ");
+    Replica::open(folder).apply(1, &[Command::sql(&report)])[0]
+        .as_ref()
+        .unwrap();
+}
+
+/// Needs 360 MB for its values.
 fn many_values() -> String {
     format!(
         "SELECT length(max({})) FROM (SELECT zeroblob(15000000) AS v LIMIT 1)",
-        list(20, "v || #")
+        list(24, "v || #")
     )
 }
 

@@ -153,8 +153,7 @@ pub(crate) enum ClusterCommand {
     /// result of a query can have up to 16 MiB. A write is sent once, and never repeated.
     ///
     /// This also works while the program's migrations are running. A node runs two queries at a time, and rejects further ones.
-    /// The limit on the result does not limit the memory with which SQLite computes a row. A script can have up to
-    /// `max_command_bytes`.
+    /// A query has the same limits on memory as a command. A script can have up to `max_command_bytes`.
     ///
     /// Foreign keys are always on, so DELETE and DROP TABLE cascade. A script is therefore refused if it turns them off and can
     /// run the action of a key, or if it drops and recreates a table that such a key refers to. Run those as migrations. It is

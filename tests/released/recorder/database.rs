@@ -26,7 +26,7 @@ const STATEMENTS: [&str; 12] = [
 ];
 
 /// Library version 5 refuses this statement because of its memory.
-const LARGE_VALUE: &str = "WITH n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n LIMIT 300)
+const LARGE_VALUE: &str = "WITH n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n LIMIT 400)
     SELECT length(jsonb_group_array(hex(zeroblob(500000)))) FROM n";
 
 /// Returns the final state.

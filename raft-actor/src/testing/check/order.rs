@@ -10,7 +10,7 @@ use twox_hash::XxHash3_64;
 
 use super::case::Log;
 use super::replica::{End, TestReplica};
-use super::rules::{Violation, start};
+use super::rules::{Violation, start, take_snapshot};
 use super::{NewMachine, Rule};
 
 /// A set keeps its order in at most half of all restores.
@@ -27,7 +27,12 @@ pub(super) fn test_lists(new_machine: &NewMachine<'_>, log: &Log) -> Result<(), 
     if replicas[0].replica.journal.is_some() {
         return Ok(());
     }
-    let list = find_reordered_list(&mut replicas, log).map_err(Rule::NoFailure.broken())?;
+
+    for replica in &mut replicas {
+        let applied = replica.apply(&log.entries, End::Commit);
+        applied.map_err(Rule::NoFailure.broken())?;
+    }
+    let list = find_reordered_list(new_machine, &mut replicas)?;
 
     match list {
         Some((path, _)) => Err(Rule::Deterministic.broken()(format!(
@@ -39,16 +44,10 @@ pub(super) fn test_lists(new_machine: &NewMachine<'_>, log: &Log) -> Result<(), 
 }
 
 fn find_reordered_list(
+    new_machine: &NewMachine<'_>,
     replicas: &mut [TestReplica; 2],
-    log: &Log,
-) -> Result<Option<ListId>, String> {
-    let mut states = Vec::new();
-    for replica in replicas.iter_mut() {
-        replica.apply(&log.entries, End::Commit)?;
-        states.push(state_of(replica)?);
-    }
-
-    let orders = [orders_in(&states[0]), orders_in(&states[1])];
+) -> Result<Option<ListId>, Violation> {
+    let orders = [orders_of(&mut replicas[0])?, orders_of(&mut replicas[1])?];
     let mut differing: Vec<_> = orders[0]
         .iter()
         .filter(|(list, order)| orders[1].get(list).is_some_and(|other| other != *order))
@@ -59,27 +58,31 @@ fn find_reordered_list(
         if differing.is_empty() {
             break;
         }
-        replicas[side].replica.put_back(&states[side])?;
-        let restored = orders_in(&state_of(&mut replicas[side])?);
+
+        // A `restore` that works in place would keep the hasher of an old replica's set.
+        let mut replica = start(new_machine)?;
+        let snapshot = take_snapshot(&mut replicas[side])?;
+        replica
+            .restore(&snapshot)
+            .map_err(Rule::SnapshotIsComplete.broken())?;
+
+        let restored = orders_of(&mut replica)?;
         differing.retain(|list| restored.get(list) == orders[side].get(list));
     }
     Ok(differing.first().copied().cloned())
 }
 
-fn state_of(replica: &mut TestReplica) -> Result<Vec<u8>, String> {
+/// A state in another format than MessagePack has no lists.
+fn orders_of(replica: &mut TestReplica) -> Result<Orders, Violation> {
     let mut state = Vec::new();
     let written = replica.replica.write_state(&mut state);
-    written.map_err(|error| error.to_string())?;
-    Ok(state)
-}
+    written.map_err(|error| Rule::NoFailure.broken()(error.to_string()))?;
 
-/// A state in another format than MessagePack has no lists.
-fn orders_in(mut state: &[u8]) -> Orders {
     let mut orders = Orders::new();
-    if let Ok(value) = rmpv::decode::read_value(&mut state) {
+    if let Ok(value) = rmpv::decode::read_value(&mut state.as_slice()) {
         add_lists(&value, "", &mut orders);
     }
-    orders
+    Ok(orders)
 }
 
 /// Adds the lists in `value` to `orders`. Returns a hash of `value` that ignores all orders.
