@@ -43,13 +43,14 @@ async fn query<A: Application>(
     let read = db.read(move |db| {
         let budget = Budget::of(db)?;
         let limit = db.set_limit(Limit::SQLITE_LIMIT_LENGTH, MAX_VALUE_BYTES)?;
-        let table = memory::limit(Some(budget), || match read_table(db, &sql, encode) {
+        let _memory_limit = memory::limit(Some(budget));
+        let table = match read_table(db, &sql, encode) {
             Err(_) if memory::is_exceeded() => Err(Error::refuse(format!(
                 "the query needs too much memory, so check its joins. {}",
                 memory::TOO_MUCH
             ))),
             table => table,
-        });
+        };
         db.set_limit(Limit::SQLITE_LIMIT_LENGTH, limit)?;
         table
     });

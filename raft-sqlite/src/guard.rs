@@ -111,12 +111,8 @@ impl Running {
             return Err(fault(code, error.to_string()));
         }
 
-        let (share, limit) = self.work.highest_share();
-        if share > 0.5 && self.refusal.is_none() {
-            tracing::warn!(
-                "a command has used {:.0}% of its limit on {limit}: split such commands",
-                share * 100.0
-            );
+        if self.refusal.is_none() {
+            self.work.warn_if_near_limit();
         }
 
         let returned = result.map_err(Error::into_refusal);
@@ -159,13 +155,8 @@ pub(crate) fn run<T>(
         .memory
         .filter(|_| inputs.library_version >= rules::VERSION_5)
         .map(|budget| budget.for_access(inputs.access));
-    memory::limit(budget, || watch(inputs, code))
-}
+    let _limit = memory::limit(budget);
 
-fn watch<T>(
-    inputs: Inputs,
-    code: impl FnOnce() -> Result<T, Error>,
-) -> Result<(Result<T, Error>, Effects), Fatal> {
     RUNNING.set(Some(Running {
         work: Work::new(inputs.access, inputs.library_version),
         inputs,

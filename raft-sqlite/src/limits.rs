@@ -4,7 +4,7 @@
 //! limits end statements whose single steps take much time or disk space. The pages depend on how densely a node's file is
 //! packed, but SQLite has no count of the bytes in the changed rows.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use cpu_time::ThreadTime;
@@ -55,7 +55,7 @@ pub(crate) struct FileWrite {
 #[derive(Default)]
 struct DiskUse {
     /// For each file, one bit for each place at which a page can begin.
-    written: HashMap<u64, Vec<u64>>,
+    written: BTreeMap<u64, Vec<u64>>,
     /// The changed pages and the temporary files.
     bytes: u64,
     /// This has its own limit, because it also depends on which pages the earlier commands of the batch have freed.
@@ -151,8 +151,23 @@ impl Work {
         }
     }
 
+    /// Warns if the command has come near a limit.
+    pub(crate) fn warn_if_near_limit(&self) {
+        if self.steps == 0 && self.written_bytes == 0 {
+            return;
+        }
+
+        let (share, limit) = self.highest_share();
+        if share > 0.5 {
+            tracing::warn!(
+                "a command has used {:.0}% of its limit on {limit}: split such commands",
+                share * 100.0
+            );
+        }
+    }
+
     /// Returns the highest share of a limit that the command has used, and the name of that limit.
-    pub(crate) fn highest_share(&self) -> (f64, &'static str) {
+    fn highest_share(&self) -> (f64, &'static str) {
         let (disk_bytes, max_cpu_time) = if self.is_before_version_5 {
             (self.written_bytes, MAX_CPU_TIME_BEFORE_VERSION_5)
         } else {

@@ -9,6 +9,7 @@
 //! Invariant: a batch keeps its applied commands until the commit. If a later command makes SQLite roll back the whole
 //! transaction, the batch repeats the earlier commands, so that only the later command is refused.
 
+use std::any::TypeId;
 use std::collections::VecDeque;
 use std::fs;
 use std::io::{self, Read};
@@ -541,6 +542,11 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
             .writer
             .use_rules(current_library_version())
             .map_err(classify)?;
+        // This runs after each command, and preparing the guard takes a noticeable part of a small one's time.
+        if TypeId::of::<A>() == TypeId::of::<SqlOnly>() {
+            return Ok(None);
+        }
+
         let outcome = batch.machine.writer.query(A::next_deadline)?;
         let error = match batch.settle(outcome)? {
             Ok(deadline) => {

@@ -4,7 +4,7 @@
 //! Large allocations hold values and sorted rows. They depend only on the statement and the data, so their limit is the same on
 //! every node. The limit on all allocations includes the caches, so it is only a last resort.
 //!
-//! Invariant: only a thread inside [`limit`] is affected.
+//! Invariant: only a thread with a [`limit`] is affected.
 
 use std::cell::Cell;
 use std::mem::DropGuard;
@@ -78,10 +78,10 @@ impl Budget {
     }
 }
 
-/// Runs `call`, during which SQLite's allocations on this thread fail beyond `budget`.
-pub(crate) fn limit<T>(budget: Option<Budget>, call: impl FnOnce() -> T) -> T {
-    let _restore = DropGuard::new(BUDGET.replace(budget), |before| BUDGET.set(before));
-    call()
+/// Makes SQLite's allocations on this thread fail beyond `budget`, until the result is dropped.
+#[must_use]
+pub(crate) fn limit(budget: Option<Budget>) -> impl Sized {
+    DropGuard::new(BUDGET.replace(budget), |before| BUDGET.set(before))
 }
 
 pub(crate) fn is_limited() -> bool {

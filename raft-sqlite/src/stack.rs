@@ -37,7 +37,8 @@ thread_local! {
 struct Stack {
     memory: DefaultStack,
     is_small: bool,
-    used_at: Instant,
+    /// When [`release_idle`] has first seen this stack since its last use.
+    idle_since: Option<Instant>,
 }
 
 impl Stack {
@@ -59,7 +60,7 @@ impl Stack {
             memory: large
                 .or_else(|_| DefaultStack::new(SMALL_STACK_BYTES))
                 .ok()?,
-            used_at: Instant::now(),
+            idle_since: None,
         })
     }
 }
@@ -85,14 +86,16 @@ pub(crate) fn run<T>(call: impl FnOnce() -> T) -> T {
     let _leave = DropGuard::new((), |()| IS_ON_STACK.set(false));
     let result = corosensei::on_stack(&mut stack.memory, call);
 
-    stack.used_at = Instant::now();
+    stack.idle_since = None;
     lock_idle().push(stack);
     result
 }
 
 /// Releases the stacks that have been idle for `time`. It also releases the small ones, so that large ones can replace them.
 pub(crate) fn release_idle(time: Duration) {
-    let is_unwanted = |stack: &mut Stack| stack.is_small || stack.used_at.elapsed() >= time;
+    let is_unwanted = |stack: &mut Stack| {
+        stack.is_small || stack.idle_since.get_or_insert_with(Instant::now).elapsed() >= time
+    };
     let unwanted: Vec<_> = lock_idle().extract_if(.., is_unwanted).collect();
     drop(unwanted);
 }

@@ -2,7 +2,8 @@
 
 use std::ffi::{c_int, c_void};
 use std::io::{self, ErrorKind};
-use std::{ptr, slice};
+use std::ptr::{self, NonNull};
+use std::slice;
 
 use rusqlite::ffi::{self, sqlite3_file};
 
@@ -15,6 +16,9 @@ const PAGE_BYTES_OFFSET: usize = 14;
 const SALT_OFFSET: usize = 32;
 const COPIED_FRAMES_OFFSET: usize = 96;
 const ATTEMPTED_FRAMES_OFFSET: usize = 128;
+/// Each region begins with the page numbers of this many frames. In the first region, the header takes some of those slots.
+const SLOTS_PER_REGION: usize = 4096;
+const HEADER_SLOTS: usize = 34;
 
 /// Implements [`ReadAt`](crate::wal::frames::ReadAt).
 ///
@@ -97,31 +101,11 @@ pub(super) unsafe extern "C" fn control_database(
 /// # Safety
 /// `database` must be a file of this VFS whose copy SQLite has just announced. So its WAL is open, and its index is mapped.
 unsafe fn prepare_copy(database: *mut sqlite3_file) -> c_int {
-    // SAFETY: The index is aligned, and larger than the offsets. SQLite's locks keep these fields unchanged during a copy.
+    // SAFETY: The caller guarantees that both files are open.
     let prepared = unsafe {
         let data = data_of(database);
-        let (Some(frames), Some(map)) = (&data.frames, (*data.base).xShmMap) else {
+        let (Some(frames), Some(copy)) = (&data.frames, read_planned_copy(database)) else {
             return ffi::SQLITE_IOERR_SHMMAP;
-        };
-
-        let mut index = ptr::null_mut();
-        if map(database, 0, INDEX_REGION_BYTES, 0, &mut index) != ffi::SQLITE_OK || index.is_null()
-        {
-            return ffi::SQLITE_IOERR_SHMMAP;
-        }
-
-        let frames_at = |offset| u64::from(index.byte_add(offset).cast::<u32>().read_volatile());
-        let page_bytes = index.byte_add(PAGE_BYTES_OFFSET).cast::<u16>();
-        let copy = PlannedCopy {
-            salt: index
-                .byte_add(SALT_OFFSET)
-                .cast::<[u8; 8]>()
-                .read_volatile(),
-            page_bytes: match page_bytes.read_volatile() {
-                1 => 1 << 16,
-                bytes => bytes.into(),
-            },
-            frames: frames_at(COPIED_FRAMES_OFFSET)..frames_at(ATTEMPTED_FRAMES_OFFSET),
         };
         frames.prepare_copy(&copy, &|to, at| read_at(data.wal.get(), to, at))
     };
@@ -131,5 +115,51 @@ unsafe fn prepare_copy(database: *mut sqlite3_file) -> c_int {
         Ok(false) | Err(ErrorKind::UnexpectedEof) => ffi::SQLITE_IOERR_DATA,
         Err(ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => ffi::SQLITE_FULL,
         Err(_) => ffi::SQLITE_IOERR,
+    }
+}
+
+/// # Safety
+/// The same as for [`prepare_copy`].
+unsafe fn read_planned_copy(database: *mut sqlite3_file) -> Option<PlannedCopy> {
+    // SAFETY: Each region is aligned, and larger than the offsets. SQLite's locks keep these fields unchanged during a copy.
+    unsafe {
+        let map = (*data_of(database).base).xShmMap?;
+        let map_region = |number: usize| {
+            let mut region = ptr::null_mut();
+            let code = map(
+                database,
+                number as c_int,
+                INDEX_REGION_BYTES,
+                0,
+                &mut region,
+            );
+            NonNull::new(region).filter(|_| code == ffi::SQLITE_OK)
+        };
+
+        let header = map_region(0)?;
+        let frames_at = |offset| header.byte_add(offset).cast::<u32>().read_volatile() as usize;
+        let frames = frames_at(COPIED_FRAMES_OFFSET)..frames_at(ATTEMPTED_FRAMES_OFFSET);
+
+        let region_count = (HEADER_SLOTS + frames.end).div_ceil(SLOTS_PER_REGION);
+        let regions: Vec<_> = (0..region_count).map(map_region).collect::<Option<_>>()?;
+        let page_number = |frame: usize| {
+            let slot = HEADER_SLOTS + frame;
+            let numbers = regions[slot / SLOTS_PER_REGION].cast::<u32>();
+            numbers.add(slot % SLOTS_PER_REGION).read_volatile()
+        };
+
+        Some(PlannedCopy {
+            salt: header.byte_add(SALT_OFFSET).cast().read_volatile(),
+            page_bytes: match header
+                .byte_add(PAGE_BYTES_OFFSET)
+                .cast::<u16>()
+                .read_volatile()
+            {
+                1 => 1 << 16,
+                bytes => bytes.into(),
+            },
+            first_frame: frames.start,
+            page_numbers: frames.map(page_number).collect(),
+        })
     }
 }

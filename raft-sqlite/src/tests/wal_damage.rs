@@ -13,7 +13,7 @@ use test_support::wait_until;
 use super::checksums::{closed_database, copy_of, observe};
 use super::replica::{Command, Machine, Replica};
 use super::rows;
-use crate::wal::frames::{FRAME_HEADER_BYTES, frame_offset};
+use crate::wal::frames::{self, frame_offset};
 use crate::{Connection, Reader};
 
 const PAGE_BYTES: usize = 4096;
@@ -68,7 +68,7 @@ fn frames_by_page(replica: &Replica) -> Vec<Vec<u64>> {
 }
 
 fn page_offset(frame: u64) -> u64 {
-    frame_offset(frame, PAGE_BYTES) + FRAME_HEADER_BYTES as u64
+    frames::page_offset(frame, PAGE_BYTES)
 }
 
 fn flip(folder: &Path, offset: u64, bit: u8) {

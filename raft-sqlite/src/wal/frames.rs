@@ -11,10 +11,9 @@
 //! - A copy writes nothing if a frame that it needs is damaged.
 //! - A database does not open if its WAL has lost a frame that may have been copied.
 
-use std::collections::HashSet;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
-use std::ops::Range;
 use std::path::Path;
 use std::sync::{PoisonError, RwLock};
 
@@ -23,12 +22,12 @@ use twox_hash::XxHash3_64;
 
 use crate::checksum::MIN_PAGE_BYTES;
 
-pub(crate) const FILE_HEADER_BYTES: usize = 32;
-pub(crate) const FRAME_HEADER_BYTES: usize = 24;
+const FILE_HEADER_BYTES: usize = 32;
+const FRAME_HEADER_BYTES: usize = 24;
 /// Both kinds of header end with SQLite's checksum of the WAL up to that point.
 const CHECKSUM_BYTES: usize = 8;
-/// A copy verifies its frames in parts of about this size.
-const READ_BYTES: usize = 128 << 10;
+/// Before a copy, neighbouring frames are read together, up to this size.
+const MAX_READ_BYTES: usize = 128 << 10;
 /// The salt, the number of frames, and a hash of both.
 const RECORD_BYTES: usize = 24;
 
@@ -49,7 +48,9 @@ pub(crate) struct Frames {
 pub(crate) struct PlannedCopy {
     pub(crate) salt: Salt,
     pub(crate) page_bytes: usize,
-    pub(crate) frames: Range<u64>,
+    pub(crate) first_frame: usize,
+    /// The number of the page in each frame.
+    pub(crate) page_numbers: Vec<u32>,
 }
 
 impl Frames {
@@ -138,33 +139,31 @@ impl Frames {
 
     /// Returns whether the copy may begin, and records it if so. The WAL must be synced.
     pub(crate) fn prepare_copy(&self, copy: &PlannedCopy, wal: ReadAt<'_>) -> io::Result<bool> {
-        let frame_bytes = FRAME_HEADER_BYTES + copy.page_bytes;
-        let frames_per_read = READ_BYTES.div_ceil(frame_bytes);
+        let end = copy.first_frame + copy.page_numbers.len();
 
         // Only the last frame of each page is copied, so an earlier one may be damaged.
-        let mut damaged_pages = HashSet::new();
-        let mut part = Vec::new();
-        for first in copy.frames.clone().step_by(frames_per_read) {
-            let count = frames_per_read.min((copy.frames.end - first) as usize);
-            part.resize(count * frame_bytes, 0);
-            wal(&mut part, frame_offset(first, copy.page_bytes))?;
+        let last_frames: BTreeMap<_, _> =
+            copy.page_numbers.iter().zip(copy.first_frame..).collect();
+        let mut needed: Vec<_> = last_frames.into_values().collect();
+        needed.sort_unstable();
 
-            for (frame, bytes) in (first as usize..).zip(part.chunks_exact(frame_bytes)) {
-                let page_number = number_at(bytes, 0);
-                if self.has_page(frame, &bytes[FRAME_HEADER_BYTES..], wal)? {
-                    damaged_pages.remove(&page_number);
-                } else {
-                    damaged_pages.insert(page_number);
+        let frame_bytes = FRAME_HEADER_BYTES + copy.page_bytes;
+        let mut buffer = vec![0; MAX_READ_BYTES];
+        let runs = needed.chunk_by(|frame, next| frame + 1 == *next);
+        for run in runs.flat_map(|run| run.chunks(MAX_READ_BYTES / frame_bytes)) {
+            let bytes = &mut buffer[..run.len() * frame_bytes];
+            wal(bytes, frame_offset(run[0] as u64, copy.page_bytes))?;
+
+            for (frame, bytes) in run.iter().zip(bytes.chunks(frame_bytes)) {
+                if !self.has_page(*frame, &bytes[FRAME_HEADER_BYTES..], wal)? {
+                    return Ok(false);
                 }
             }
-        }
-        if !damaged_pages.is_empty() {
-            return Ok(false);
         }
 
         let mut record = &self.record;
         record.rewind()?;
-        record.write_all(&encode_record(copy.salt, copy.frames.end))?;
+        record.write_all(&encode_record(copy.salt, end as u64))?;
         record.sync_data()?;
         Ok(true)
     }
@@ -211,8 +210,7 @@ fn has_lost_frames(file: &File, salt: Salt, count: u64) -> io::Result<bool> {
 
     let mut page = vec![0; header.page_bytes];
     for frame in 0..count {
-        let offset = frame_offset(frame, header.page_bytes) + FRAME_HEADER_BYTES as u64;
-        wal(&mut page, offset)?;
+        wal(&mut page, page_offset(frame, header.page_bytes))?;
         if !header.has_signed(frame, &page, &wal)? {
             return Ok(true);
         }
@@ -222,6 +220,10 @@ fn has_lost_frames(file: &File, salt: Salt, count: u64) -> io::Result<bool> {
 
 pub(crate) fn frame_offset(frame: u64, page_bytes: usize) -> u64 {
     FILE_HEADER_BYTES as u64 + frame * (FRAME_HEADER_BYTES + page_bytes) as u64
+}
+
+pub(crate) fn page_offset(frame: u64, page_bytes: usize) -> u64 {
+    frame_offset(frame, page_bytes) + FRAME_HEADER_BYTES as u64
 }
 
 /// Returns the frame whose page has this length and offset, or `None` if no page can have them.
@@ -271,7 +273,7 @@ impl FileHeader {
     /// Whether the header of `frame` has SQLite's checksum for `page`. That checksum continues the one in the previous header.
     fn has_signed(&self, frame: u64, page: &[u8], wal: ReadAt<'_>) -> io::Result<bool> {
         let end_of_previous_header = match frame.checked_sub(1) {
-            Some(previous) => frame_offset(previous, self.page_bytes) + FRAME_HEADER_BYTES as u64,
+            Some(previous) => page_offset(previous, self.page_bytes),
             None => FILE_HEADER_BYTES as u64,
         };
         let mut previous = [0; CHECKSUM_BYTES];
