@@ -69,6 +69,8 @@ pub(crate) struct Replica {
     pub(crate) outcomes: Outcomes,
     /// The size of the entries that the start has applied. They count towards the next snapshot.
     pub(super) replayed_bytes: u64,
+    /// The fields that the state machine writes but does not read, and that a restore has therefore emptied.
+    pub(super) emptied_fields: Vec<codec::IgnoredField>,
     /// The entry that the start is applying or replaying, or 0. Another thread logs it.
     pub(crate) replayed_index: Arc<AtomicU64>,
     /// Whether a new cluster keeps the value of a [`SimpleStateMachine`](crate::SimpleStateMachine) instead of restoring it.
@@ -119,6 +121,7 @@ impl Replica {
             found_damage: None,
             outcomes: Outcomes::default(),
             replayed_bytes: 0,
+            emptied_fields: Vec::new(),
             replayed_index: Arc::default(),
             keeps_first_value: false,
             task_thread: None,

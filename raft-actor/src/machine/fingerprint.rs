@@ -19,6 +19,7 @@ use super::{call_catching_panic, stack};
 mod tests;
 mod value;
 
+pub(crate) use value::with_lost_fields;
 pub use value::{fingerprint_in_background, fingerprint_of};
 
 /// The limits that let a fingerprint fit into one frame.

@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex};
 
 use raft_actor::comparison::Verdict;
 use raft_actor::errors::SnapshotError;
-use raft_actor::{EntryContext, Raft, SimpleStateMachine};
+use raft_actor::{
+    EntryContext, Fatal, FingerprintWriter, Raft, SimpleStateMachine, fingerprint_of,
+};
 use serde::{Deserialize, Serialize};
 use test_cluster::Cluster;
 use test_support::asynchronous::{in_time, wait_for, wait_until};
@@ -200,4 +202,41 @@ async fn the_hash_does_not_change_before_version_5() {
         verdict_after_restore::<true>(4).await,
         Verdict::MinorityDiffers
     );
+}
+
+/// Hashes its fields as they are, as a `StateMachine` does.
+#[derive(Default, Serialize, Deserialize)]
+struct OwnHash(Visits);
+
+impl SimpleStateMachine for OwnHash {
+    type Command = ();
+    type Response = ();
+
+    fn apply(&mut self, _: EntryContext, (): ()) {
+        self.0.since_start += 1;
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(Some(fingerprint_of(self)))
+    }
+}
+
+#[tokio::test]
+async fn a_node_that_has_lost_a_hashed_field_names_it_and_keeps_serving() {
+    let cluster = Cluster::in_folders(3);
+    let mut nodes = cluster.handles_with(OwnHash::default).await;
+    nodes[2].apply::<OwnHash>(&()).await.unwrap();
+    nodes[2].read(|_: &OwnHash| ()).await.unwrap();
+    nodes[2].take_snapshot().await.unwrap();
+    nodes[2].shutdown().await.unwrap();
+    nodes[2] = cluster.handle_with(3, OwnHash::default()).await;
+
+    let comparison = wait_for("a comparison", async || nodes[2].compare().await.ok()).await;
+    assert_eq!(comparison.verdict, Verdict::Incomplete);
+    let why = comparison.members[2].missing.as_ref().unwrap();
+    assert!(
+        why.contains("`since_start`") && why.contains("serde(skip)"),
+        "{why}"
+    );
+    nodes[2].read(|_: &OwnHash| ()).await.unwrap();
 }

@@ -6,6 +6,8 @@ use raft_core::{LogId, LogIndex};
 use raft_storage::Snapshots;
 
 use crate::delivery::replica::{Replica, Stall};
+use crate::ledger::ROUND_TRIP_VERSION;
+use crate::machine::fingerprint::with_lost_fields;
 use crate::machine::snapshot_file;
 use crate::machine::stack::{DropOnLargeStack, with_large_stack};
 use crate::shared::message::PinnedState;
@@ -13,7 +15,14 @@ use crate::shared::message::PinnedState;
 impl Replica {
     /// Pins the state for its fingerprint.
     pub(crate) fn pin(&mut self) -> PinnedState {
-        let pinned = self.call_machine(|machine| with_large_stack(|| machine.fingerprint()));
+        let lost_fields = if self.ledger.versions().library >= ROUND_TRIP_VERSION {
+            self.emptied_fields.clone()
+        } else {
+            Vec::new()
+        };
+        let pinned = with_lost_fields(lost_fields, || {
+            self.call_machine(|machine| with_large_stack(|| machine.fingerprint()))
+        });
         let writer = match pinned {
             Ok(Some(Ok(writer))) => Ok(writer),
             Ok(Some(Err(error))) => Err(self.record_error(&error)),

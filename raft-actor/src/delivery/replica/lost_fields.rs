@@ -65,8 +65,17 @@ impl Replica {
 
         // Another variant, or another type of the same name, can have a field with the lost one's name.
         omitted.retain(|field| !found.is_read(field));
-        lost.retain(|field| !found.fields.iter().any(|it| field.is_same_field(it)));
-        lost.retain(|field| !omitted.iter().any(|it| field.is_omitted_field(it)));
+        let in_own_snapshot =
+            |field: &IgnoredField| found.fields.iter().find(|it| field.is_same_field(it));
+        let is_unread = |field: &mut IgnoredField| {
+            in_own_snapshot(field).is_some() || omitted.iter().any(|it| field.is_omitted_field(it))
+        };
+
+        // A tag still has its value, and so has a field that `restore` computes.
+        self.emptied_fields = lost
+            .extract_if(.., is_unread)
+            .filter(|field| in_own_snapshot(field).is_none_or(|own| !own.has_value))
+            .collect();
         Ok(())
     }
 }

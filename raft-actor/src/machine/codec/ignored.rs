@@ -80,8 +80,11 @@ impl IgnoredField {
     }
 
     pub(crate) fn is_omitted_field(&self, other: &OmittedField) -> bool {
-        self.key_hash == XxHash3_64::oneshot(other.key.as_bytes())
-            && self.type_name == other.type_name
+        self.has_key(other.key) && self.type_name == other.type_name
+    }
+
+    pub(crate) fn has_key(&self, key: &str) -> bool {
+        self.key_hash == XxHash3_64::oneshot(key.as_bytes())
     }
 }
 

@@ -2,7 +2,9 @@
 //!
 //! Invariant: a state has the same hash before and after a snapshot, with every version of the library.
 
+use std::cell::RefCell;
 use std::io;
+use std::mem::DropGuard;
 
 use serde::de::value::Error;
 use serde::ser::{self, Error as _, Serialize, Serializer};
@@ -10,12 +12,26 @@ use twox_hash::XxHash3_128;
 
 use super::{Fingerprint, FingerprintWriter, PartHash};
 use crate::machine::call_catching_panic;
+use crate::machine::codec::IgnoredField;
 use crate::machine::stack::{Depth, MAX_LEGACY_NESTING};
 
 /// The name of the only part of a state that is not a struct.
 const WHOLE_STATE: &str = "state";
 /// How many bytes of work each value counts as when the hashing is paced. A string also counts with its length.
 const BYTES_PER_VALUE: usize = 8;
+
+thread_local! {
+    static LOST_FIELDS: RefCell<Vec<IgnoredField>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Runs `pin`, whose fingerprint fails if it has one of these fields. A restore has lost their values, so the hash would make
+/// a healthy node differ.
+pub(crate) fn with_lost_fields<R>(fields: Vec<IgnoredField>, pin: impl FnOnce() -> R) -> R {
+    let _restore = DropGuard::new(LOST_FIELDS.replace(fields), |before| {
+        LOST_FIELDS.set(before)
+    });
+    pin()
+}
 
 /// Hashes `state` at once, and returns a function that reports the result, for
 /// [`StateMachine::fingerprint`](crate::StateMachine::fingerprint).
@@ -29,12 +45,14 @@ const BYTES_PER_VALUE: usize = 8;
 /// - Fields that are empty, zero, `false` or `None`. So a new release can add such a field with `#[serde(default)]`.
 ///   For any other change to the state's type, raise [`supported_version`](crate::StateMachine::supported_version).
 ///
-/// Pass only what your `restore` gives back. A field with `#[serde(skip_deserializing)]` is hashed, so a node that has restored
-/// a snapshot would differ. [`check_by_fingerprint`](crate::testing::check_by_fingerprint) finds that mistake.
+/// Pass only what your `restore` gives back. If a restore has emptied a hashed field with `#[serde(skip_deserializing)]`, that
+/// node takes no part in comparisons, and names the field. [`check_by_fingerprint`](crate::testing::check_by_fingerprint) finds
+/// every such mistake.
 pub fn fingerprint_of<T: Serialize>(state: &T) -> FingerprintWriter {
     // This fingerprint has no rate limit, because commands wait for it.
     let mut own = Fingerprint::default();
-    let hashed = call_catching_panic(|| add_state(state, &mut own));
+    let lost_fields = LOST_FIELDS.with_borrow(Vec::clone);
+    let hashed = call_catching_panic(|| add_state(state, &lost_fields, &mut own));
 
     Box::new(move |fingerprint| {
         hashed.map_err(io::Error::other)??;
@@ -46,13 +64,19 @@ pub fn fingerprint_of<T: Serialize>(state: &T) -> FingerprintWriter {
 /// Like [`fingerprint_of`], but hashes `state` on another thread, while further commands are applied. That shortens the
 /// pause for a persistent collection, such as those of the crate `imbl`, whose clone is cheap and never changes.
 pub fn fingerprint_in_background(state: impl Serialize + Send + 'static) -> FingerprintWriter {
-    Box::new(move |fingerprint| add_state(&state, fingerprint))
+    let lost_fields = LOST_FIELDS.with_borrow(Vec::clone);
+    Box::new(move |fingerprint| add_state(&state, &lost_fields, fingerprint))
 }
 
-fn add_state(state: &impl Serialize, fingerprint: &mut Fingerprint) -> io::Result<()> {
+fn add_state(
+    state: &impl Serialize,
+    lost_fields: &[IgnoredField],
+    fingerprint: &mut Fingerprint,
+) -> io::Result<()> {
     let hashed = Depth::run_on_large_stack(MAX_LEGACY_NESTING, |depth| {
         state.serialize(Hasher {
             fingerprint,
+            lost_fields,
             depth,
             level: 0,
             is_root: true,
@@ -131,6 +155,7 @@ impl Hashed {
 
 struct Hasher<'a> {
     fingerprint: &'a mut Fingerprint,
+    lost_fields: &'a [IgnoredField],
     depth: &'a Depth,
     level: usize,
     /// Whether this value is the state itself, or has only newtypes around it.
@@ -151,6 +176,7 @@ impl<'a> Hasher<'a> {
         let level = self.level + 1;
         let child = Hasher {
             fingerprint: self.fingerprint,
+            lost_fields: self.lost_fields,
             depth: self.depth,
             level,
             is_root,
@@ -324,6 +350,12 @@ impl Items<'_> {
     }
 
     fn add_field<T: Serialize + ?Sized>(&mut self, name: Name, value: &T) -> Result<(), Error> {
+        if let Some(field) = self.hasher.lost_fields.iter().find(|it| it.has_key(name)) {
+            return Err(Error::custom(format_args!(
+                "its fingerprint has {field}, which its last restore has not given back: mark that field with `#[serde(skip)]`"
+            )));
+        }
+
         if self.hasher.is_root && self.variant.is_none() {
             let field = self.hasher.hash_child(value, false)?;
             field.add_as_part(name, self.hasher.fingerprint);
