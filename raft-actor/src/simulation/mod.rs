@@ -70,7 +70,7 @@ pub use crate::machine::disk::hook::{DiskHook, DiskTransaction, MachineCall};
 pub use crate::machine::variants::Variants;
 pub use subscribers::{Received, SubscriberKind};
 
-use crate::delivery::recover_replica;
+use crate::delivery::{Replica, recover_replica};
 use disk::SimDisk;
 use joining::Reach;
 use ports::{SharedQueues, SimApplierPorts, SimPorts};
@@ -265,11 +265,7 @@ impl Node {
 
         // A simulated node has no cursors, so nothing depends on its failed reads.
         let read_limiter = ReadLimiter::new(config.propose_timeout, Default::default());
-        let mut replica = recover_replica(
-            crate::delivery::Replica::new(Some(Box::new(machine))),
-            &opened,
-            &config,
-        )?;
+        let mut replica = recover_replica(Replica::new(Some(Box::new(machine))), &opened, &config)?;
         let state = replica.prepare_to_run(&opened)?;
         // A start takes no simulated time, even if it has applied slow commands.
         TIME_SPENT.take();

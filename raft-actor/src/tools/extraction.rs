@@ -15,7 +15,7 @@ use raft_storage::{StoreKind, open_folder};
 use rmpv::ValueRef;
 
 use super::times::{self, Before};
-use crate::delivery::{TaskThread, recover_replica};
+use crate::delivery::{Replica, TaskThread, recover_replica};
 use crate::{BytesStateMachine, Config, Fatal, SqliteLeftover};
 
 /// How many characters of a command [`Extracted`] shows.
@@ -142,7 +142,8 @@ impl Extraction {
 
         let opened = open_folder(folder, None, StoreKind::default())?;
         let config = Config::without_id().data_dir(folder);
-        let mut replica = recover_replica(crate::delivery::Replica::new(Some(Box::new(machine))), &opened, &config).map_err(|error| {
+        let replica = Replica::new(Some(Box::new(machine)));
+        let mut replica = recover_replica(replica, &opened, &config).map_err(|error| {
             if report.has_copied_database {
                 format!(
                     "{} has only its current database, which is too new. Start from a backup, and add this folder as a log",

@@ -17,7 +17,7 @@ fn count_after_start(
         ..Counter::default()
     };
     let replica = recover_replica(
-        crate::delivery::Replica::new(Some(Box::new(counter))),
+        Replica::new(Some(Box::new(counter))),
         opened,
         &Config::without_id(),
     )?;

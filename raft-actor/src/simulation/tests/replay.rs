@@ -66,12 +66,8 @@ fn a_start_applies_the_entries_that_a_power_cut_has_taken_from_the_database() {
     database.lose_power();
     let opened = disk.open(None).unwrap();
     let machine = Box::new(database);
-    let mut replica = crate::delivery::recover_replica(
-        crate::delivery::Replica::new(Some(machine)),
-        &opened,
-        &config(),
-    )
-    .unwrap();
+    let mut replica =
+        crate::delivery::recover_replica(Replica::new(Some(machine)), &opened, &config()).unwrap();
     assert!(replica.last_applied() < applied);
     replica.prepare_to_run(&opened).unwrap();
     assert_eq!(replica.last_applied(), applied);
@@ -184,7 +180,7 @@ fn a_database_that_is_ahead_of_the_log_is_kept_if_the_snapshot_is_damaged() {
     let dir = folder::folder_of(&entries.unwrap(), 2, 0);
     let opened = folder::open_with_damaged_snapshot(&dir);
     let error = recover_replica(
-        crate::delivery::Replica::new(Some(Box::new(ahead.clone()))),
+        Replica::new(Some(Box::new(ahead.clone()))),
         &opened,
         &config(),
     )
