@@ -32,7 +32,7 @@ const OPEN_SEQUENCE: [(Build, Option<StoreKind>); 7] = [
 ];
 
 /// A single node never loses an election, so short timeouts only make it start faster.
-const ARGS: [&str; 2] = ["--margin=10", "--election-timeout-ms=500"];
+const ARGS: [&str; 3] = ["--margin=10", "--election-timeout-ms=500", "--log"];
 
 pub(super) fn run(setup: &Setup<'_>, report: &Report) -> Result<()> {
     versions::test_each(setup, |version| test_folder(setup, version))?;
