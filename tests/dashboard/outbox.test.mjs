@@ -160,6 +160,9 @@ test("unsent text outlasts a forgotten or revoked token, but the token does not"
     assert.equal(await page.locator("#chat-text").inputValue(), "draft (token)");
     await checkAppearance(page, "unsent");
     await choose(page, "my token", "Discard");
+    // Another attempt has the name that the box shows.
+    assert.equal(await page.locator("#chat-name").inputValue(), "(token)");
+    await page.locator("#chat-name").fill("ann");
     await choose(page, `before ${end.name}`, "Try again");
     expected.push(`ann: before ${end.name}`);
     await waitForMessages(page, nodes, expected);
