@@ -151,10 +151,11 @@ pub(crate) fn run<T>(
     inputs: Inputs,
     code: impl FnOnce() -> Result<T, Error>,
 ) -> Result<(Result<T, Error>, Effects), Fatal> {
-    let budget = inputs
-        .memory
-        .filter(|_| inputs.library_version >= rules::VERSION_5)
-        .map(|budget| budget.for_access(inputs.access));
+    let budget = if inputs.library_version >= rules::VERSION_5 {
+        inputs.memory.map(|budget| budget.for_access(inputs.access))
+    } else {
+        None
+    };
     let _limit = memory::limit(budget);
 
     RUNNING.set(Some(Running {

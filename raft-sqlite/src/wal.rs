@@ -107,8 +107,10 @@ struct State {
 impl State {
     /// Returns how much longer the WAL keeps its pages if no transaction follows. Returns `None` if it has none.
     fn time_until_quiet(&self) -> Option<Duration> {
-        let written_at = self.written_at.filter(|_| !self.is_writing)?;
-        Some(QUIET_TIME.saturating_sub(written_at.elapsed()))
+        if self.is_writing {
+            return None;
+        }
+        Some(QUIET_TIME.saturating_sub(self.written_at?.elapsed()))
     }
 
     fn is_quiet(&self) -> bool {

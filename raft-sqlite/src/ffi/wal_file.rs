@@ -43,8 +43,10 @@ pub(super) unsafe extern "C" fn read(
     // SAFETY: Only `open_file` installs this method. The default VFS fills all `len` bytes, with zeros beyond the end of the file.
     unsafe {
         let code = read_unchecked(wal, bytes, len, offset);
-        let is_filled = matches!(code, ffi::SQLITE_OK | ffi::SQLITE_IOERR_SHORT_READ);
-        let Some(frames) = data_of(wal).frames.as_ref().filter(|_| is_filled) else {
+        if !matches!(code, ffi::SQLITE_OK | ffi::SQLITE_IOERR_SHORT_READ) {
+            return code;
+        }
+        let Some(frames) = &data_of(wal).frames else {
             return code;
         };
 
@@ -104,7 +106,10 @@ unsafe fn prepare_copy(database: *mut sqlite3_file) -> c_int {
     // SAFETY: The caller guarantees that both files are open.
     let prepared = unsafe {
         let data = data_of(database);
-        let (Some(frames), Some(copy)) = (&data.frames, read_planned_copy(database)) else {
+        let Some(frames) = &data.frames else {
+            return ffi::SQLITE_OK;
+        };
+        let Some(copy) = read_planned_copy(database) else {
             return ffi::SQLITE_IOERR_SHMMAP;
         };
         frames.prepare_copy(&copy, &|to, at| read_at(data.wal.get(), to, at))
@@ -133,7 +138,10 @@ unsafe fn read_planned_copy(database: *mut sqlite3_file) -> Option<PlannedCopy> 
                 0,
                 &mut region,
             );
-            NonNull::new(region).filter(|_| code == ffi::SQLITE_OK)
+            if code != ffi::SQLITE_OK {
+                return None;
+            }
+            NonNull::new(region)
         };
 
         let header = map_region(0)?;

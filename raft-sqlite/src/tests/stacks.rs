@@ -46,7 +46,8 @@ fn idle_threads_keep_no_stack() {
     thread::scope(|scope| {
         for _ in 0..MAX_READS {
             let reader = replica.machine.reader();
-            let (all_reading, measured) = (&all_reading, &measured);
+            let all_reading = &all_reading;
+            let measured = &measured;
             scope.spawn(move || {
                 let wait = |_: &_| {
                     all_reading.wait();
