@@ -53,7 +53,7 @@ pub(crate) struct Replica {
     /// The setting [`compare_responses`](crate::Config::compare_responses). The ledger computes its digest in any case.
     pub(super) compares_responses: bool,
     /// Whether the state can apply nothing more, and waits for a snapshot that replaces it.
-    pub(super) is_halted: bool,
+    pub(crate) is_halted: bool,
     /// The last entry of the log when this process started.
     pub(crate) last_at_start: LogId,
     /// See [`ApplyProgress::last_command`].

@@ -219,7 +219,7 @@ impl<P: Ports> Group<P> {
 
     /// Publishes the changes to the node's status and metrics since the last call. It runs after every event, and so at
     /// least once per tick.
-    pub(super) fn publish_status(&mut self) {
+    pub(crate) fn publish_status(&mut self) {
         let now = self.view.now.since_boot;
         self.view.serving.progress = self.ports.applied();
 

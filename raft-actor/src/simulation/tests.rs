@@ -5,6 +5,7 @@ mod conversion;
 mod database;
 mod formation;
 mod minority;
+mod notes;
 mod outnumbered;
 mod pace;
 mod reads;

@@ -1,7 +1,9 @@
 //! Tests the conditions that only matter in a race or after a crash, by calling the methods of a simulated node's `Group`
 //! directly.
 
-use raft_core::{Entry, EntryKind, InstallSnapshot, NodeId, SnapshotMeta, Term};
+mod frozen;
+
+use raft_core::{Entry, EntryKind, InstallSnapshot, NodeId, Raft, SnapshotMeta, Term};
 use raft_net::{Abilities, SnapshotArrived};
 use raft_storage::notes::{OUTVOTED, REBUILD, TIE};
 use tokio::sync::oneshot;
@@ -81,6 +83,23 @@ fn trust(node: &mut Node, id: NodeId, meanwhile: impl FnOnce(&mut Node)) -> Opti
     let mut wrong = node.group().comparer.own.decision.take()?.wrong;
     wrong.sort();
     Some(wrong)
+}
+
+/// Returns a snapshot that ends just after the marker.
+fn snapshot_from(from: NodeId, raft: &Raft) -> SnapshotArrived {
+    let snapshot = SnapshotMeta {
+        last: LogId::new(Term(1), MARKER.next()),
+        configuration: Arc::new(raft.configuration().clone()),
+    };
+    let message = InstallSnapshot {
+        term: Term(1),
+        snapshot,
+    };
+    SnapshotArrived {
+        from,
+        starts: 1,
+        message,
+    }
 }
 
 fn time_out(node: &mut Node) {
@@ -369,22 +388,9 @@ async fn a_snapshot_is_kept_during_its_trial_and_a_failed_trial_causes_a_pause()
     let (mut node, ids) = leader();
     follow(&mut node, MARKER, ids[1], &[ids[0]]);
     let group = node.group();
-    let last = LogId::new(Term(1), MARKER.next());
-    let configuration = Arc::new(group.view.raft().unwrap().configuration().clone());
-    let snapshot = SnapshotMeta {
-        last,
-        configuration,
-    };
-    let message = InstallSnapshot {
-        term: Term(1),
-        snapshot,
-    };
+    let arrived = snapshot_from(ids[1], group.view.raft().unwrap());
+    let last = arrived.message.snapshot.last;
     let (sender, mut answer) = oneshot::channel();
-    let arrived = SnapshotArrived {
-        from: ids[1],
-        starts: 1,
-        message,
-    };
     group.prepare_for_snapshot(arrived, Reply::for_caller(sender, || true));
     assert!(group.is_preparing_for(last) && group.snapshot_refusal().is_some());
 

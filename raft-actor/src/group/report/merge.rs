@@ -42,7 +42,7 @@ struct Sources<'a> {
 
 impl<P: Ports> Group<P> {
     /// Builds the report from what is known now. `time` is the time of day.
-    pub(super) fn merge_report(&mut self, time: SystemTime) -> ClusterReport {
+    pub(crate) fn merge_report(&mut self, time: SystemTime) -> ClusterReport {
         let now = self.view.now.instant;
         let status = self.status();
         let own = (now, self.summary());
