@@ -79,7 +79,7 @@ impl<P: Ports> Group<P> {
         match self.obstacle()? {
             Obstacle::DatabaseLocked => Some(HealthWarning::DatabaseLocked),
             // An outvoted node sets its state aside on the applier's thread.
-            Obstacle::Blocked { index: None, .. } if self.view.serving.is_outvoted => None,
+            Obstacle::Blocked { index: None, .. } if self.view.serving.is_unconfirmed() => None,
             Obstacle::Blocked { index, duration } if duration >= MAX_BLOCKED_TIME => {
                 Some(HealthWarning::StateMachineStuck { index, duration })
             }

@@ -72,7 +72,7 @@ impl Rebuild {
 impl<P: Ports> Group<P> {
     /// Whether this node's state may be the only one of its kind, so that a snapshot must not simply replace it.
     pub(crate) fn is_state_disputed(&self) -> bool {
-        self.notes.get(TIE).is_some() || self.view.serving.is_outvoted
+        self.notes.get(TIE).is_some() || self.view.serving.is_unconfirmed()
     }
 
     /// Returns why this node accepts no snapshot now, if that is because its state is disputed.
@@ -120,7 +120,7 @@ impl<P: Ports> Group<P> {
     /// Returns the index after which a snapshot for a rebuild must end. The node accepts that snapshot even if it has
     /// already committed the snapshot's entries.
     pub(crate) fn wanted_snapshot(&self) -> Option<LogIndex> {
-        let is_wanted = self.view.serving.is_outvoted
+        let is_wanted = self.view.serving.is_unconfirmed()
             && self.notes.summary().is_rebuilding
             && !self.has_rebuild_snapshot();
         if !is_wanted {

@@ -3,6 +3,8 @@
 
 mod frozen;
 
+use std::collections::BTreeMap;
+
 use raft_core::{Entry, EntryKind, InstallSnapshot, NodeId, Raft, SnapshotMeta, Term};
 use raft_net::{Abilities, SnapshotArrived};
 use raft_storage::notes::{OUTVOTED, REBUILD, TIE};
@@ -410,6 +412,15 @@ async fn a_rebuilt_node_is_a_copy_even_without_fingerprints_and_waits_until_its_
     // The process ends after this note is stored, and before the snapshot is recorded.
     node.group().become_copy(MARKER.next());
     assert!(node.is_copy() && node.group().wanted_snapshot() == Some(MARKER));
+}
+
+#[actix::test]
+async fn a_doubt_counts_before_it_is_noted() {
+    let (mut node, ids) = leader();
+    node.reset_notes(&BTreeMap::new(), false, true);
+
+    assert!(!node.sends_snapshot(ids[1]));
+    assert!(node.group().is_state_disputed());
 }
 
 #[test]

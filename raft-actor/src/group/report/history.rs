@@ -295,7 +295,7 @@ impl<P: Ports> Group<P> {
     }
 
     pub(crate) fn record_snapshot_installed(&mut self, from: NodeId) {
-        let cause = if self.view.serving.is_outvoted {
+        let cause = if self.view.serving.is_unconfirmed() {
             format!("the state of node {from} replaces the outvoted one")
         } else {
             format!("node {from} no longer had the missing entries")

@@ -267,8 +267,12 @@ impl Serving {
         }
     }
 
+    pub(crate) fn is_unconfirmed(&self) -> bool {
+        self.is_outvoted || self.progress.has_new_doubt
+    }
+
     pub(crate) fn may_be_wrong(&self) -> bool {
-        self.is_outvoted || self.is_in_minority
+        self.is_unconfirmed() || self.is_in_minority
     }
 
     /// Records the applier's progress, and how often it has been active. Called on every tick.
@@ -448,7 +452,7 @@ impl<L> GroupView<L> {
             return Some(NotReady::NoLeader);
         };
 
-        if self.serving.may_be_wrong() || self.serving.progress.has_new_doubt {
+        if self.serving.may_be_wrong() {
             Some(NotReady::Outvoted)
         } else if self.serving.is_converting {
             Some(NotReady::Converting)

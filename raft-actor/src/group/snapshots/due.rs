@@ -54,7 +54,8 @@ impl<P: Ports> Group<P> {
 
         // An outvoted state may be wrong, and a program that waits for an upgrade may not have restored the state.
         let applied = self.ports.applied();
-        let has_usable_state = !applied.is_waiting_for_upgrade && !self.view.serving.is_outvoted;
+        let has_usable_state =
+            !applied.is_waiting_for_upgrade && !self.view.serving.is_unconfirmed();
         if !has_usable_state || !self.snapshots.may_try(kind, self.view.now.instant) {
             return;
         }

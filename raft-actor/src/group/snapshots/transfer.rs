@@ -62,7 +62,7 @@ impl<P: Ports> Group<P> {
         let now = self.view.now.instant;
         let file = self.healing.file_to_send(message.snapshot.last, now);
 
-        let may_send = file.is_some() && !self.view.serving.is_outvoted;
+        let may_send = file.is_some() && !self.view.serving.is_unconfirmed();
         let address = match self.view.peers.get(&to) {
             Some(peer) if may_send => Some(peer.link.address()),
             _ => None,
