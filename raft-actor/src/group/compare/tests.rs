@@ -4,6 +4,7 @@
 mod frozen;
 
 use std::collections::BTreeMap;
+use std::time::UNIX_EPOCH;
 
 use raft_core::{Entry, EntryKind, InstallSnapshot, NodeId, Raft, SnapshotMeta, Term};
 use raft_net::{Abilities, SnapshotArrived};
@@ -18,7 +19,7 @@ use crate::group::serving::StatusReport;
 use crate::group::view::tests::cluster_views;
 use crate::ledger::empty::is_marker;
 use crate::message::reply::Reply;
-use crate::monitoring::HealthWarning;
+use crate::monitoring::{ConditionKind, HealthWarning, UnhealthyReason};
 use crate::shared::message::SetAsideError;
 use crate::shared::notes::Notes;
 use crate::simulation::Node;
@@ -421,6 +422,28 @@ async fn a_doubt_counts_before_it_is_noted() {
 
     assert!(!node.sends_snapshot(ids[1]));
     assert!(node.group().is_state_disputed());
+}
+
+#[actix::test]
+async fn a_report_gives_one_first_cause_for_a_member_that_differs_and_is_too_old() {
+    for (is_outvoted, kind, reason) in [
+        (
+            false,
+            ConditionKind::ProgramTooOld,
+            UnhealthyReason::ProgramTooOld,
+        ),
+        (true, ConditionKind::Outvoted, UnhealthyReason::Outvoted),
+    ] {
+        let (mut node, [_, id, _]) = leader();
+        node.set_progress(|progress| progress.versions.machine = 1);
+        status(&mut node, id).is_in_minority = true;
+        status(&mut node, id).is_outvoted = is_outvoted;
+
+        let report = node.group().merge_report(UNIX_EPOCH);
+        let member = report.members.iter().find(|it| it.id == id).unwrap();
+        assert_eq!(member.condition.kind, kind);
+        assert_eq!(member.unhealthy, Some(reason));
+    }
 }
 
 #[test]

@@ -149,8 +149,9 @@ impl<P: Ports> Group<P> {
         // Between nodes, these reasons travel as `Behind`, which every release can decode.
         let unhealthy = view.unhealthy.map(|reason| match reason {
             reason if reason.missing_entries().is_none() => reason,
-            _ if self.is_outvoted(id) || self.is_in_minority(id) => UnhealthyReason::Outvoted,
+            _ if self.is_outvoted(id) => UnhealthyReason::Outvoted,
             _ if is_too_old => UnhealthyReason::ProgramTooOld,
+            _ if self.is_in_minority(id) => UnhealthyReason::Outvoted,
             reason => reason,
         });
 

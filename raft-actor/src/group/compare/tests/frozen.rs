@@ -157,7 +157,7 @@ impl Fixture {
         ));
 
         let group = self.node.group();
-        let report = group.merge_report(std::time::UNIX_EPOCH);
+        let report = group.merge_report(UNIX_EPOCH);
         let member = report.members.iter().find(|it| it.id == own).unwrap();
         let flags = (member.is_outvoted, member.is_in_minority);
         answers.extend([
