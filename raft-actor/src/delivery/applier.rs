@@ -258,7 +258,7 @@ impl<P: ApplierPorts> Applier<P> {
             // Once the applier has stopped, all other messages are dropped. The caller of a dropped read receives
             // `ReadError::NodeEnded`.
             _ if self.has_ended => {}
-            ToDelivery::Notes(notes) => self.set_notes(notes),
+            ToDelivery::Notes(notes) => self.set_notes(*notes),
             ToDelivery::Agreed(index) => self.digests.record_agreement(index, self.ports.now()),
             ToDelivery::SetAside(request) => {
                 let result = self.set_state_aside(&request);
@@ -436,12 +436,12 @@ impl<P: ApplierPorts> Applier<P> {
         }
 
         let mut answers = self.new_answers();
-        let may_be_wrong = self.replica.borrow().may_be_wrong();
+        let serves = self.replica.borrow().integrity.serves();
         let mut waiting = self.memory.proposals.lock();
         for (at, outcome) in settled {
             let proposal = waiting.take_committed(at, |other| answers.handle_superseded(other));
             match (proposal, outcome) {
-                (Some(proposal), _) if may_be_wrong => {
+                (Some(proposal), _) if !serves => {
                     answers.on_unknown(proposal, UnknownCause::LeaderUnsure(self.digests.own_id));
                 }
                 (Some(proposal), Some(outcome)) => {
@@ -459,7 +459,7 @@ impl<P: ApplierPorts> Applier<P> {
     /// Finds the outcomes of the proposals that the node [watches](crate::shared::proposal::local_outcome).
     fn look_up_watched(&self, now: Instant) {
         // After a failure, the ledger may list a command that was not applied. An outvoted node's responses may be wrong.
-        if !self.has_ended && !self.replica.borrow().may_be_wrong() {
+        if !self.has_ended && self.replica.borrow().integrity.serves() {
             self.memory
                 .watches
                 .look_up(&self.replica.borrow().ledger, now);

@@ -30,6 +30,7 @@ use crate::machine::{BytesStateMachine, Machine, codec, stack, with_versions};
 use crate::machine::{TaskSpawner, call_catching_panic, without_task_budget};
 use crate::{ApplyError, NodeFailure};
 
+use crate::shared::integrity::Integrity;
 use crate::shared::reads::ReadState;
 pub(super) use journal::Batch;
 use journal::Journal;
@@ -49,11 +50,9 @@ pub(crate) struct Replica {
     pub(super) supported: Versions,
     variants: Option<Variants>,
     pub(super) upgrade_stall: Stall,
-    pub(crate) notes: crate::shared::notes::Notes,
+    pub(crate) integrity: Integrity,
     /// The setting [`compare_responses`](crate::Config::compare_responses). The ledger computes its digest in any case.
     pub(super) compares_responses: bool,
-    /// Whether the state can apply nothing more, and waits for a snapshot that replaces it.
-    pub(crate) is_halted: bool,
     /// The last entry of the log when this process started.
     pub(crate) last_at_start: LogId,
     /// See [`ApplyProgress::last_command`].
@@ -110,9 +109,8 @@ impl Replica {
             snapshot_cluster_id: None,
             ledger: Ledger::new(),
             upgrade_stall: Stall::NotStalled,
-            notes: Default::default(),
+            integrity: Integrity::default(),
             compares_responses: true,
-            is_halted: false,
             last_at_start: LogId::ZERO,
             last_command: LogIndex::ZERO,
             deadline_ms: None,
@@ -268,7 +266,7 @@ impl Replica {
         }
 
         // Only an operator's decision lets a running program get past a command that it lacks.
-        if self.notes.is_rebuilding && self.upgrade_stall == Stall::BeforeVariant {
+        if self.integrity.is_rebuilding() && self.upgrade_stall == Stall::BeforeVariant {
             self.upgrade_stall = Stall::NotStalled;
         }
 
@@ -298,9 +296,9 @@ impl Replica {
             supported: self.supported,
             is_waiting_for_upgrade: self.is_waiting_for_upgrade(),
             waits_at_variant: self.upgrade_stall == Stall::BeforeVariant,
-            is_outvoted: self.may_be_wrong(),
-            has_new_doubt: self.outcomes.has_new_doubt,
-            is_halted: self.is_halted,
+            may_be_wrong: !self.integrity.serves(),
+            has_new_doubt: self.integrity.has_new_doubt(),
+            is_halted: self.integrity.is_halted(),
         }
     }
 
@@ -368,13 +366,13 @@ impl Replica {
     /// Whether the state machine reflects all applied entries, which is not the case if its state could not be
     /// restored or may be wrong. Reads are allowed only if it does.
     pub(crate) fn has_current_state(&self) -> bool {
-        self.has_usable_state() && !self.may_be_wrong()
+        self.has_usable_state() && self.integrity.serves()
     }
 
     /// Like [`has_current_state`](Self::has_current_state), but also true in the minority. Such a state can be right, so it
     /// gets snapshots, and an operator can read it.
     pub(crate) fn has_usable_state(&self) -> bool {
-        self.upgrade_stall != Stall::StateNotRestored && !self.is_unconfirmed()
+        self.upgrade_stall != Stall::StateNotRestored && self.integrity.gives_snapshots()
     }
 
     /// Returns the [`outcomes`] to store, if they have changed. The log begins at `log_start`, and has a snapshot at
@@ -384,15 +382,15 @@ impl Replica {
         log_start: LogIndex,
         snapshot: LogIndex,
     ) -> Option<Vec<u8>> {
-        if self.notes.has_disputed_responses {
+        if self.integrity.has_disputed_responses() {
             return self.outcomes.erase();
         }
         // After a failure, the ledger can be ahead of the state.
-        if !self.has_machine() || self.is_halted {
+        if !self.has_machine() || self.integrity.is_halted() {
             return None;
         }
         self.outcomes
-            .encode_if_changed(&self.ledger, log_start, snapshot)
+            .encode_if_changed(&self.ledger, &self.integrity, log_start, snapshot)
     }
 
     /// Lets a state machine with its own storage save what it has applied.

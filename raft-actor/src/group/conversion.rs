@@ -93,7 +93,7 @@ impl<P: Ports> Group<P> {
             serves && wants_conversion.is_some_and(|wants| !wants || id > self.view.id)
         };
         self.view.has_recent_state()
-            && !self.view.serving.may_be_wrong()
+            && self.view.integrity.serves()
             && !self.is_database_damaged()
             && !self.snapshots.uses_disk()
             && !self.is_comparing()

@@ -30,7 +30,7 @@ pub(crate) mod labels;
 pub(crate) mod leaderless;
 pub(crate) mod membership;
 mod mismatch;
-pub(crate) mod notes;
+mod notes;
 pub(crate) mod observer;
 mod obstacle;
 pub(crate) mod only_voter;
@@ -101,7 +101,6 @@ pub(crate) struct Group<P: Ports> {
     /// The state of incoming snapshot transfers, which is shared with the threads that receive them.
     pub(crate) incoming_snapshots: Arc<IncomingSnapshots>,
     pub(crate) healing: Healing,
-    pub(crate) notes: notes::StoredNotes,
     pub(crate) comparer: crate::group::compare::Comparer,
     pub(crate) conversion: conversion::Conversion,
     pub(crate) pace: pace::PaceControl,

@@ -221,7 +221,7 @@ impl<P: Ports> Group<P> {
     /// least once per tick.
     pub(crate) fn publish_status(&mut self) {
         let now = self.view.now.since_boot;
-        self.view.serving.progress = self.ports.applied();
+        self.view.set_progress(self.ports.applied());
 
         let view = &self.view;
         // On a node that is ready, a subscription from now covers every later command of any node.

@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use raft_core::LogIndex;
-use raft_storage::notes::DOUBT;
 use serde::{Deserialize, Serialize};
 
 use crate::group::Group;
@@ -70,8 +69,10 @@ impl<P: Ports> Group<P> {
             return Some(Obstacle::DiskStuck { duration });
         }
 
-        let is_in_doubt = serving.progress.has_new_doubt || self.notes.get(DOUBT).is_some();
-        is_in_doubt.then_some(Obstacle::InDoubt)
+        self.view
+            .integrity
+            .is_in_doubt()
+            .then_some(Obstacle::InDoubt)
     }
 
     /// Returns the warning that the current obstacle causes.
@@ -79,7 +80,7 @@ impl<P: Ports> Group<P> {
         match self.obstacle()? {
             Obstacle::DatabaseLocked => Some(HealthWarning::DatabaseLocked),
             // An outvoted node sets its state aside on the applier's thread.
-            Obstacle::Blocked { index: None, .. } if self.view.serving.is_unconfirmed() => None,
+            Obstacle::Blocked { index: None, .. } if !self.view.integrity.gives_snapshots() => None,
             Obstacle::Blocked { index, duration } if duration >= MAX_BLOCKED_TIME => {
                 Some(HealthWarning::StateMachineStuck { index, duration })
             }

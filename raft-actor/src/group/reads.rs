@@ -244,7 +244,7 @@ impl PendingReads {
 
     /// Fails the reads whose deadline has passed, and returns those to retry. While the cluster forms, reads without a
     /// timeout of their own continue to wait.
-    fn fail_expired(&mut self, now: Instant, is_forming: bool, is_outvoted: bool) -> Vec<ReadJob> {
+    fn fail_expired(&mut self, now: Instant, is_forming: bool, may_be_wrong: bool) -> Vec<ReadJob> {
         let is_late = |job: &mut ReadJob| {
             let awaits_formation = is_forming && job.timeout_starts_after_formation;
             job.deadline <= now && !awaits_formation
@@ -256,7 +256,7 @@ impl PendingReads {
         });
 
         self.awaiting_apply
-            .retain(|reads| reads.expire(now, is_outvoted));
+            .retain(|reads| reads.expire(now, may_be_wrong));
         for job in late {
             job.time_out(now);
         }
@@ -422,10 +422,10 @@ impl<P: Ports> Group<P> {
     pub(crate) fn expire_and_retry_reads(&mut self) {
         let is_forming = matches!(self.view.life, Lifecycle::Forming { .. });
         let now = self.view.now.instant;
-        let is_outvoted = self.view.serving.may_be_wrong();
+        let may_be_wrong = !self.view.integrity.serves();
         for job in self
             .pending_reads
-            .fail_expired(now, is_forming, is_outvoted)
+            .fail_expired(now, is_forming, may_be_wrong)
         {
             self.queue_read(job);
         }

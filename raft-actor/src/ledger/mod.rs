@@ -73,17 +73,17 @@ pub(crate) struct ApplyProgress {
     /// Whether the cause is a variant that the application lacks. The application may also have removed that variant.
     pub(crate) waits_at_variant: bool,
     /// Whether the state may be wrong. Subscribers then receive nothing.
-    pub(crate) is_outvoted: bool,
+    pub(crate) may_be_wrong: bool,
     /// Whether the state may lack a value, and the node has not [noted](raft_storage::notes::DOUBT) that yet.
     pub(crate) has_new_doubt: bool,
-    /// Whether applying has stopped until a snapshot replaces the state. The node then also counts as outvoted.
+    /// Whether applying has stopped until a snapshot replaces the state.
     pub(crate) is_halted: bool,
 }
 
 impl ApplyProgress {
     /// The last entry that subscribers may receive.
     pub(crate) fn deliverable(&self) -> LogIndex {
-        if self.is_outvoted {
+        if self.may_be_wrong {
             LogIndex::ZERO
         } else {
             self.index

@@ -16,7 +16,7 @@ use crate::machine::snapshot_file::{CapturedState, SnapshotKind};
 use crate::machine::stack::DropOnLargeStack;
 use crate::message::ending::SubscriptionControl;
 use crate::monitoring::SubscriberReport;
-use crate::shared::notes::Notes;
+use crate::shared::integrity::Notes;
 use crate::shared::proposal::{Proposal, Settled};
 use crate::shared::reads::{ConfirmedReads, ReadJob};
 use raft_core::LogId;
@@ -55,7 +55,7 @@ pub(crate) enum ToDelivery<L> {
     NewLogStart(NewLogStart),
     Digest(PeerDigest),
     /// The node's notes have changed.
-    Notes(Notes),
+    Notes(Box<Notes>),
     /// A comparison has found all replicas equal at this index.
     Agreed(LogIndex),
     SetAside(SetAside),

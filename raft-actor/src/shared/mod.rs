@@ -4,11 +4,11 @@
 
 pub(crate) mod direct_reads;
 pub(crate) mod history_end;
+pub(crate) mod integrity;
 pub(crate) mod link;
 pub(crate) mod log_sizes;
 pub(crate) mod memory;
 pub(crate) mod message;
-pub(crate) mod notes;
 pub(crate) mod proposal;
 pub(crate) mod reads;
 pub(crate) mod scan;

@@ -108,8 +108,8 @@ impl ConfirmedReads {
 impl ReadTimeoutHandle {
     /// Fails the reads whose deadline has passed. Returns whether any reads remain.
     ///
-    /// An outvoted node also lets its reads wait until then, because it often serves again soon after a restart.
-    pub(crate) fn expire(&self, now: Instant, is_outvoted: bool) -> bool {
+    /// A node whose state may be wrong also lets its reads wait until then, because it often serves again soon after a restart.
+    pub(crate) fn expire(&self, now: Instant, may_be_wrong: bool) -> bool {
         let Some(jobs) = self.0.upgrade() else {
             return false;
         };
@@ -118,7 +118,7 @@ impl ReadTimeoutHandle {
         for mut job in std::mem::take(&mut *jobs) {
             if now < job.deadline {
                 jobs.push_back(job);
-            } else if is_outvoted {
+            } else if may_be_wrong {
                 job.refuse(ReadError::Outvoted);
             } else {
                 job.timeout_reason = ReadTimeoutReason::Behind;

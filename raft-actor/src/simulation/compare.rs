@@ -47,13 +47,13 @@ impl Node {
     /// The last entry of the snapshot that has made this node a copy.
     #[must_use]
     pub fn copied_at(&self) -> Option<LogIndex> {
-        self.group.notes.get(raft_storage::notes::COPY)
+        self.group.view.integrity.copied_at()
     }
 
     /// Whether the node has stored that the replicas differ, or is about to.
     #[must_use]
     pub fn has_noted_difference(&self) -> bool {
-        self.group.notes.summary().differs_at.is_some()
+        self.group.view.integrity.difference().is_some()
     }
 
     /// The last entry that the state machine has applied.

@@ -28,7 +28,7 @@ type Outcomes = Vec<(LogId, Option<EntryOutcome>)>;
 impl<P: ApplierPorts> Applier<P> {
     /// Applies entries for at most one time slice, and schedules the rest for later.
     pub(crate) fn apply_committed(&mut self) {
-        if self.has_ended || self.replica.borrow().is_halted {
+        if self.has_ended || self.replica.borrow().integrity.is_halted() {
             self.answer_reads();
             return;
         }
@@ -96,7 +96,7 @@ impl<P: ApplierPorts> Applier<P> {
         }
 
         // The running node can rebuild a damaged or outvoted state, so it only halts. Any other failure ends the node.
-        if self.report_damage() || self.replica.borrow().is_outvoted() {
+        if self.report_damage() || self.replica.borrow().integrity.is_outvoted_or_halted() {
             tracing::error!(
                 "this node applies nothing more until it is rebuilt or restarted: {failure}"
             );
@@ -181,7 +181,7 @@ impl<P: ApplierPorts> Applier<P> {
 
             // A comparison needs the state exactly at its marker. And each entry of a batch that has failed before gets
             // its own transaction, so that the next failure names the entry.
-            let must_commit = self.is_at_marker || first <= replica.notes.failed_batch;
+            let must_commit = self.is_at_marker || replica.integrity.applies_alone(first);
             if must_commit || batch.is_full() || self.is_time_up(began) {
                 self.resume_later();
                 return Ok(());
@@ -204,8 +204,8 @@ impl<P: ApplierPorts> Applier<P> {
     /// Returns the committed entries that come next, if they are in memory. Otherwise requests them from the log.
     fn next_run(&mut self, replica: &Replica) -> Option<Arc<[Entry]>> {
         let next = replica.last_applied().index.next();
-        if replica.is_waiting_for_upgrade() || replica.awaits_rebuild() || next > self.commit_index
-        {
+        let awaits_rebuild = replica.integrity.awaits_rebuild(next.prev());
+        if replica.is_waiting_for_upgrade() || awaits_rebuild || next > self.commit_index {
             return None;
         }
 
@@ -260,7 +260,7 @@ impl<P: ApplierPorts> Applier<P> {
             }
 
             self.is_at_marker = crate::ledger::empty::is_marker(entry);
-            if self.is_at_marker || entry.id.index <= replica.notes.failed_batch {
+            if self.is_at_marker || replica.integrity.applies_alone(entry.id.index) {
                 break;
             }
         }
@@ -342,7 +342,7 @@ impl<P: ApplierPorts> Applier<P> {
             }
         }
 
-        self.replica.borrow_mut().is_halted = false;
+        self.replica.borrow_mut().integrity.set_halted(false);
         self.conversion = Conversion::default();
         self.publish_database();
         let took = self.ports.now().saturating_duration_since(began);

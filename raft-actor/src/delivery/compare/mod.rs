@@ -14,10 +14,11 @@ use raft_net::Frame;
 use crate::NodeFailure;
 use crate::delivery::applier::{Applier, ApplierPorts};
 use crate::delivery::compare::set_aside::SavedState;
+use crate::ledger::ApplyProgress;
 use crate::machine::disk::damage::Damage;
+use crate::shared::integrity::{Integrity, Notes};
 use crate::shared::message::FromDelivery;
 use crate::shared::message::{SetAside, SetAsideError};
-use crate::shared::notes::Notes;
 
 /// The minimum interval at which the leader sends its digest (a hash of all applied entries) to its peers.
 const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
@@ -26,41 +27,40 @@ const IDLE_DIGEST_INTERVAL: Duration = Duration::from_millis(500);
 
 impl<P: ApplierPorts> Applier<P> {
     pub(super) fn set_notes(&mut self, notes: Notes) {
-        let before = std::mem::replace(&mut self.replica.borrow_mut().notes, notes);
-        self.digests.set_tied(notes.differs_at.is_some());
+        let before = self.replica.borrow().integrity.clone();
+        self.replica.borrow_mut().integrity.adopt(notes);
+        let after = self.replica.borrow().integrity.clone();
+        self.digests.set_tied(after.difference().is_some());
 
-        if notes.is_in_doubt {
-            self.replica.borrow_mut().outcomes.has_new_doubt = false;
-        }
-        if notes.is_in_doubt || before.is_in_doubt || notes.is_in_minority != before.is_in_minority
-        {
-            self.publish_outvoting();
-            self.resume_later();
-        }
-
-        if before.outvoted_at != notes.outvoted_at || before.is_rebuilding != notes.is_rebuilding {
+        let outvoted_at = |it: &Integrity| it.outvoted().map(|outvoted| outvoted.index);
+        let has_outvoting_changed = outvoted_at(&before) != outvoted_at(&after)
+            || before.is_rebuilding() != after.is_rebuilding();
+        if has_outvoting_changed {
             self.digests.forget_reports();
-            self.publish_outvoting();
+        }
+
+        let has_doubt = before.has_noted_doubt() || after.has_noted_doubt();
+        if has_outvoting_changed || has_doubt || before.is_in_minority() != after.is_in_minority() {
+            self.publish_integrity();
             self.resume_later();
         }
     }
 
-    fn publish_outvoting(&mut self) {
-        let mut progress = self.published_progress;
-        let replica = self.replica.borrow();
-        progress.is_outvoted = replica.may_be_wrong();
-        progress.has_new_doubt = replica.outcomes.has_new_doubt;
-        progress.is_halted = replica.is_halted;
-        drop(replica);
-
-        self.publish_if_changed(progress);
+    fn publish_integrity(&mut self) {
+        let current = self.replica.borrow().progress();
+        self.publish_if_changed(ApplyProgress {
+            may_be_wrong: current.may_be_wrong,
+            has_new_doubt: current.has_new_doubt,
+            is_halted: current.is_halted,
+            ..self.published_progress
+        });
     }
 
     /// Stops applying until a snapshot replaces the state. The node keeps running, because only a running node can be
     /// rebuilt.
     pub(super) fn halt(&mut self) {
-        self.replica.borrow_mut().is_halted = true;
-        self.publish_outvoting();
+        self.replica.borrow_mut().integrity.set_halted(true);
+        self.publish_integrity();
     }
 
     /// Announces this node's digest if it leads, and compares it with the peers' digests.
@@ -92,36 +92,29 @@ impl<P: ApplierPorts> Applier<P> {
         }
     }
 
-    /// Returns the notes if this node sends and compares digests. It does not if the setting is off, or if the state is
-    /// about to be replaced and its digests therefore mean nothing.
-    fn notes_for_digests(&self) -> Option<Notes> {
+    fn compares_responses(&self) -> bool {
         let replica = self.replica.borrow();
-        if !replica.compares_responses || replica.notes.is_rebuilding || replica.is_halted {
-            return None;
-        }
-        Some(replica.notes)
+        replica.compares_responses && replica.integrity.compares_responses()
     }
 
     pub(super) fn compare_digests(&mut self, now: Instant) {
-        let Some(notes) = self.notes_for_digests() else {
+        if !self.compares_responses() {
             return;
-        };
+        }
 
         for (index, digest) in self.digests.take_due_digests() {
             self.send_digest(index, digest, false);
         }
 
-        if notes.outvoted_at.is_some() {
+        if self.replica.borrow().integrity.outvoted().is_some() {
             if let Some(index) = self.digests.last_confirmed(&self.voters) {
                 self.ports.send_to_node(FromDelivery::ResponsesAgree(index));
             }
             return;
         }
 
-        match self
-            .digests
-            .check_divergence(&self.voters, notes.is_copy, now)
-        {
+        let is_copy = self.replica.borrow().integrity.copied_at().is_some();
+        match self.digests.check_divergence(&self.voters, is_copy, now) {
             Ok(None) => {}
             Ok(Some((agreed, index))) => self.ports.send_to_node(FromDelivery::ResponsesTied {
                 agreed,
@@ -151,10 +144,10 @@ impl<P: ApplierPorts> Applier<P> {
     }
 
     fn send_digest(&mut self, index: LogIndex, digest: u128, announced: bool) {
-        let Some(notes) = self.notes_for_digests() else {
+        if !self.compares_responses() {
             return;
-        };
-        if notes.is_copy || self.replica.borrow().is_unconfirmed() {
+        }
+        if !self.replica.borrow().integrity.votes_with_responses() {
             let message = FromDelivery::DigestWithoutVote(index, digest, announced);
             self.ports.send_to_node(message);
             return;
@@ -189,7 +182,8 @@ impl<P: ApplierPorts> Applier<P> {
 
         // The operator needs the state that has differed. If the replica is still applying entries to reach that state,
         // it would save an earlier one, and could then pass the snapshot.
-        if applied < self.commit_index && self.replica.borrow().is_before_rebuild() {
+        if applied < self.commit_index && self.replica.borrow().integrity.is_before_rebuild(applied)
+        {
             return Err(SetAsideError::Outdated(applied));
         }
 
@@ -235,7 +229,7 @@ impl<P: ApplierPorts> Applier<P> {
             .check_restore(self.snapshots.as_ref(), request.snapshot)
             .map_err(SetAsideError::RestoreDatabase)?;
 
-        if !request.is_damaged && !replica.borrow().is_halted {
+        if !request.is_damaged && !replica.borrow().integrity.is_halted() {
             let write = &mut |to: &mut dyn std::io::Write| replica.borrow_mut().write_state(to);
             match self.save(request, SavedState::Snapshot(write)) {
                 // A node forgets damage when it restarts, so the database can be damaged even without `is_damaged`.

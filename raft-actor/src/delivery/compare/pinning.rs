@@ -42,31 +42,6 @@ impl Replica {
         !matches!(self.pin().writer, Ok(DropOnLargeStack(None)))
     }
 
-    pub(crate) fn is_outvoted(&self) -> bool {
-        self.notes.outvoted_at.is_some() || self.is_halted
-    }
-
-    /// Whether the state is outvoted or in doubt, so that it gets no snapshot, and its responses have no vote.
-    pub(crate) fn is_unconfirmed(&self) -> bool {
-        self.is_outvoted() || self.notes.is_in_doubt || self.outcomes.has_new_doubt
-    }
-
-    /// Whether the state may be wrong, so that nothing that depends on it may reach a caller or a subscriber.
-    pub(crate) fn may_be_wrong(&self) -> bool {
-        self.is_unconfirmed() || self.notes.is_in_minority
-    }
-
-    /// Whether a rebuild has stopped applying, so that the leader's snapshot can be newer than the state.
-    pub(crate) fn awaits_rebuild(&self) -> bool {
-        let applied = self.last_applied().index;
-        self.notes.is_rebuilding && self.notes.outvoted_at.is_none_or(|index| index <= applied)
-    }
-
-    /// Whether a rebuild waits for the state to reach the entry at which it has differed.
-    pub(crate) fn is_before_rebuild(&self) -> bool {
-        self.notes.is_rebuilding && !self.awaits_rebuild() && !self.is_halted
-    }
-
     /// Writes the state machine's own snapshot, without the ledger.
     pub(crate) fn write_state(&mut self, to: &mut dyn io::Write) -> io::Result<()> {
         if self.upgrade_stall == Stall::StateNotRestored {

@@ -16,6 +16,7 @@ use crate::delivery::recent::RecentEntries;
 use crate::delivery::replica::Batch;
 use crate::delivery::{Delivery, Replica};
 use crate::ledger::Request;
+use crate::shared::integrity::Finding;
 use crate::{ApplyError, Config, EntryContext, Position, Raft, RaftActor, SimpleStateMachine};
 
 const NODE: NodeId = NodeId(1);
@@ -178,10 +179,21 @@ async fn an_entry_that_has_left_the_memory_counts_as_an_event_unless_it_was_sear
 async fn no_event_waits_on_a_node_that_delivers_nothing() {
     let mut watched = Watched::of_commands();
     watched.apply(&[Applied]);
-    watched.log.replica.borrow_mut().notes.is_in_minority = true;
+    let minority = Finding::MinorityDiffers {
+        index: LogIndex(1),
+        is_in_minority: true,
+    };
+    drop(watched.log.replica.borrow_mut().integrity.record(minority));
     assert_eq!(watched.final_warning(), None);
 
-    watched.log.replica.borrow_mut().notes.is_in_minority = false;
+    drop(
+        watched
+            .log
+            .replica
+            .borrow_mut()
+            .integrity
+            .record(Finding::AllEqual),
+    );
     assert_eq!(watched.final_warning(), Some(1));
 }
 

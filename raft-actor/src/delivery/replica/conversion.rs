@@ -30,7 +30,7 @@ impl Replica {
     pub(crate) fn needs_conversion(&mut self) -> bool {
         self.ledger.versions().library >= CHECKSUMS_VERSION
             && self.lacks_checksums()
-            && !self.may_be_wrong()
+            && self.integrity.serves()
             && !self.is_waiting_for_upgrade()
     }
 

@@ -152,12 +152,13 @@ impl Replica {
 
         // A database's record repeats the earlier outcome, whatever this program would do.
         if !matches!(batch, Batch::Replaying(_)) {
-            self.outcomes.check(&AppliedCommand {
+            let command = AppliedCommand {
                 index: at.index,
                 version: self.ledger.versions().machine,
                 is_refused,
                 findings: &findings,
-            })?;
+            };
+            self.outcomes.check(&command, &mut self.integrity)?;
         }
         Ok(answer)
     }

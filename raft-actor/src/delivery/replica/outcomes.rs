@@ -22,6 +22,7 @@ use crate::NodeFailure;
 use crate::config::wording::SettingSyntax;
 use crate::ledger::Ledger;
 use crate::machine::codec::{FIELD_ADVICE, Findings, IgnoredField};
+use crate::shared::integrity::Integrity;
 
 /// With more ignored fields than this, the node forgets them, and checks only later entries.
 const MAX_FIELDS: usize = 1000;
@@ -78,7 +79,7 @@ pub(super) struct StoredOutcomes {
     ignored: IgnoredFields,
     /// Whether there was a doubt that the node had not noted yet. The next start takes the field itself for harmless.
     #[serde(default)]
-    has_new_doubt: bool,
+    pub(super) has_new_doubt: bool,
     /// The hash of the stored form.
     #[serde(skip)]
     hash: u64,
@@ -182,8 +183,6 @@ pub(crate) struct Outcomes {
     saved_index: LogIndex,
     /// No later entry is [history](crate::shared::history_end). Until this is known, every entry can be.
     pub(crate) history_end: Option<LogIndex>,
-    /// Whether there is a doubt that the node has not noted yet.
-    pub(crate) has_new_doubt: bool,
 }
 
 impl Outcomes {
@@ -196,9 +195,6 @@ impl Outcomes {
             saved_index: earlier
                 .as_ref()
                 .map_or(LogIndex::ZERO, |earlier| earlier.last.index),
-            has_new_doubt: earlier
-                .as_ref()
-                .is_some_and(|earlier| earlier.has_new_doubt),
             unconfirmed: earlier
                 .as_ref()
                 .and_then(|earlier| earlier.unconfirmed.clone()),
@@ -263,7 +259,11 @@ impl Outcomes {
     /// # Errors
     /// The outcomes differ.
     #[inline]
-    pub(super) fn check(&mut self, command: &AppliedCommand<'_>) -> Result<(), NodeFailure> {
+    pub(super) fn check(
+        &mut self,
+        command: &AppliedCommand<'_>,
+        integrity: &mut Integrity,
+    ) -> Result<(), NodeFailure> {
         let earlier = self
             .earlier
             .as_ref()
@@ -284,11 +284,11 @@ impl Outcomes {
         let is_checked = earlier.is_some_and(|earlier| command.index >= earlier.ignored.from);
         for field in command.lost_fields() {
             if self.ignored.insert(field.key_hash, command.index) && !is_checked {
-                self.report_lost_field(field, command.index);
+                self.report_lost_field(field, command.index, integrity);
             }
         }
         if command.findings.is_undecodable {
-            self.record_undecodable(command.index, is_checked);
+            self.record_undecodable(command.index, is_checked, integrity);
         }
         Ok(())
     }
@@ -298,12 +298,10 @@ impl Outcomes {
     }
 
     #[cold]
-    fn report_lost_field(&mut self, field: &IgnoredField, index: LogIndex) {
+    fn report_lost_field(&self, field: &IgnoredField, index: LogIndex, integrity: &mut Integrity) {
         if self.is_history(index) {
-            self.raise_doubt(
-                index,
-                &format!("ignores {field}, which has a value in the log"),
-            );
+            let cause = format!("ignores {field}, which has a value in the log");
+            raise_doubt(integrity, index, &cause);
         } else {
             tracing::warn!(
                 %index,
@@ -314,7 +312,7 @@ impl Outcomes {
     }
 
     #[cold]
-    fn record_undecodable(&mut self, index: LogIndex, is_checked: bool) {
+    fn record_undecodable(&mut self, index: LogIndex, is_checked: bool, integrity: &mut Integrity) {
         let is_new = self.ignored.insert(WHOLE_COMMAND, index);
         if is_checked || !self.is_history(index) {
             return;
@@ -323,13 +321,8 @@ impl Outcomes {
         let known = self.unconfirmed.take().unwrap_or(index..=index);
         self.unconfirmed = Some(index.min(*known.start())..=index.max(*known.end()));
         if is_new {
-            self.raise_doubt(index, "cannot decode a command in the log");
+            raise_doubt(integrity, index, "cannot decode a command in the log");
         }
-    }
-
-    fn raise_doubt(&mut self, index: LogIndex, cause: &str) {
-        tracing::warn!(%index, "this program {cause}, so this node compares its state with the others before it serves");
-        self.has_new_doubt = true;
     }
 
     /// Returns the stored form of no outcomes, unless that is stored already.
@@ -344,6 +337,7 @@ impl Outcomes {
     pub(super) fn encode_if_changed(
         &mut self,
         ledger: &Ledger,
+        integrity: &Integrity,
         log_start: LogIndex,
         snapshot: LogIndex,
     ) -> Option<Vec<u8>> {
@@ -365,11 +359,16 @@ impl Outcomes {
             refused,
             unconfirmed: self.unconfirmed.clone(),
             ignored: self.ignored.clone(),
-            has_new_doubt: self.has_new_doubt,
+            has_new_doubt: integrity.has_new_doubt(),
             hash: 0,
         };
         rmp_serde::to_vec_named(&outcomes).ok()
     }
+}
+
+fn raise_doubt(integrity: &mut Integrity, index: LogIndex, cause: &str) {
+    tracing::warn!(%index, "this program {cause}, so this node compares its state with the others before it serves");
+    integrity.set_new_doubt(true);
 }
 
 fn changed_history(index: LogIndex, change: &str, advice: &str, acceptance: &str) -> NodeFailure {
@@ -428,7 +427,7 @@ mod tests {
                 history_end: history_end.map(LogIndex),
                 ..Outcomes::default()
             };
-            outcomes.record_undecodable(LogIndex(3), false);
+            outcomes.record_undecodable(LogIndex(3), false, &mut Integrity::default());
 
             let earlier = StoredOutcomes {
                 refused_from: LogIndex(1),
@@ -467,14 +466,12 @@ mod tests {
             };
             ledger.begin_entry(&entry).unwrap();
 
-            let mut outcomes = Outcomes {
-                has_new_doubt,
-                ..Outcomes::default()
-            };
-            let stored = outcomes
-                .encode_if_changed(&ledger, LogIndex(1), LogIndex::ZERO)
+            let mut integrity = Integrity::default();
+            integrity.set_new_doubt(has_new_doubt);
+            let stored = Outcomes::default()
+                .encode_if_changed(&ledger, &integrity, LogIndex(1), LogIndex::ZERO)
                 .unwrap();
-            let restarted = Outcomes::new(StoredOutcomes::decode(&stored), 0, "");
+            let restarted = StoredOutcomes::decode(&stored).unwrap();
             assert_eq!(restarted.has_new_doubt, has_new_doubt);
         }
     }

@@ -15,8 +15,8 @@ use super::{RecoverError, Replica};
 use crate::ledger::Ledger;
 use crate::machine::snapshot_file;
 use crate::machine::stack;
+use crate::shared::integrity::{Integrity, Notes};
 use crate::shared::message::RecoveredState;
-use crate::shared::notes::Notes;
 use crate::{Config, NodeFailure, StartError};
 
 /// The maximum number of entries in one transaction of a replay. If a refused command rolls back the whole transaction,
@@ -57,7 +57,7 @@ impl Replica {
         &mut self,
         opened: &OpenedStore,
     ) -> Result<RecoveredState, NodeFailure> {
-        self.notes = Notes::of(&opened.cursors);
+        self.integrity.adopt(Notes::of(&opened.cursors));
         self.last_at_start = opened.recovered.last;
 
         self.apply_known_entries(opened.store.reader().as_ref())?;
@@ -109,7 +109,8 @@ impl Replica {
     /// # Errors
     /// The state machine has failed, or has changed an outcome.
     fn apply_known_entries(&mut self, log: &dyn LogReader) -> Result<(), NodeFailure> {
-        let Some(last) = self.notes.differs_at.max(self.outcomes.earlier_end()) else {
+        let differs_at = self.integrity.difference().map(|it| it.index);
+        let Some(last) = differs_at.max(self.outcomes.earlier_end()) else {
             return Ok(());
         };
         if last > self.last_at_start.index || !self.has_machine() || self.is_waiting_for_upgrade() {
@@ -216,8 +217,12 @@ pub(crate) fn recover_replica(
     config: &Config,
 ) -> Result<Replica, StartError> {
     replica.compares_responses = config.compare_responses;
+
+    let earlier = load_outcomes(opened);
+    let has_new_doubt = earlier.as_ref().is_some_and(|it| it.has_new_doubt);
+    replica.integrity.set_new_doubt(has_new_doubt);
     replica.outcomes = Outcomes::new(
-        load_outcomes(opened),
+        earlier,
         replica.supported.machine,
         &config.accept_changed_history,
     );
@@ -252,7 +257,7 @@ pub(crate) fn recover_replica(
 /// Returns the stored outcomes, if they are about this log and can be relied on.
 fn load_outcomes(opened: &OpenedStore) -> Option<StoredOutcomes> {
     // A replica that has differed is repaired by computing its state again.
-    if Notes::of(&opened.cursors).has_disputed_responses {
+    if Integrity::of(&opened.cursors).has_disputed_responses() {
         return None;
     }
 

@@ -92,6 +92,7 @@ mod tests {
 
     use raft_core::membership::Configuration;
     use raft_core::{LogIndex, NodeId, SnapshotMeta, Term};
+    use raft_storage::notes;
 
     use super::*;
     use crate::MemoryDisk;
@@ -116,7 +117,9 @@ mod tests {
         for is_rebuilding in [false, true] {
             let mut replica = Replica::new(None);
             replica.upgrade_stall = Stall::BeforeVariant;
-            replica.notes.is_rebuilding = is_rebuilding;
+            let decided_at = is_rebuilding.then_some(LogIndex(1));
+            replica.integrity.set_note(notes::OUTVOTED, decided_at);
+            replica.integrity.set_note(notes::REBUILD, decided_at);
             replica.restore(snapshots.as_ref(), meta.last).unwrap();
             assert_eq!(replica.is_waiting_for_upgrade(), !is_rebuilding);
         }

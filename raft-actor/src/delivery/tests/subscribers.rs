@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::message::Destination;
+use crate::shared::integrity::Integrity;
 use crate::shared::message::{GetSubscribers, NewLogStart, StopApplying};
-use crate::shared::notes::Notes;
 use crate::{Position, Subscribe, SubscribeError, SubscriptionEnd};
 
 /// A subscriber actor that records the log indexes of the events that it receives.
@@ -325,6 +325,12 @@ async fn updates_have_the_log_time_even_if_a_leader_wrote_a_lower_timestamp() {
     assert_eq!(*times.lock().unwrap(), [50, 50, 60]);
 }
 
+fn outvoted_notes<L>(index: Option<LogIndex>) -> ToDelivery<L> {
+    let mut integrity = Integrity::default();
+    integrity.set_note(raft_storage::notes::OUTVOTED, index);
+    ToDelivery::Notes(Box::new(integrity.notes()))
+}
+
 #[actix::test]
 async fn a_node_that_is_outvoted_while_a_subscription_yields_delivers_nothing() {
     let delivery = start_delivery();
@@ -332,12 +338,6 @@ async fn a_node_that_is_outvoted_while_a_subscription_yields_delivers_nothing() 
     let to = EventCollector(Arc::clone(&collected)).start();
     let subscribe = Subscribe::from_start(to.recipient::<crate::Delivered>());
     delivery.send(subscribe).await.unwrap().unwrap();
-    let notes = |outvoted_at| {
-        ToDelivery::Notes(Notes {
-            outvoted_at,
-            ..Notes::default()
-        })
-    };
 
     // The subscription wakes up with this task, and lets it run first.
     let node = delivery.clone();
@@ -345,7 +345,7 @@ async fn a_node_that_is_outvoted_while_a_subscription_yields_delivers_nothing() 
         node.send(apply_message([commit_of_range(1, 1, 1)]))
             .await
             .unwrap();
-        node.send(notes(Some(LogIndex(1)))).await.unwrap();
+        node.send(outvoted_notes(Some(LogIndex(1)))).await.unwrap();
     };
     actix_rt::spawn(outvote).await.unwrap();
 
@@ -354,7 +354,7 @@ async fn a_node_that_is_outvoted_while_a_subscription_yields_delivers_nothing() 
     }
     assert!(collected.lock().unwrap().is_empty());
 
-    delivery.do_send(notes(None));
+    delivery.do_send(outvoted_notes(None));
     wait_until("the first event", async || {
         *collected.lock().unwrap() == [1]
     })
@@ -378,12 +378,7 @@ async fn a_waiter_sees_neither_an_earlier_nor_an_outvoted_state() {
     let opened = MemoryDisk::new().open(Some(NodeId(1))).unwrap();
     let replica = Replica::new(Some(Box::new(Count::default())));
     let delivery = delivery_with_replica(&FakeNode::default(), opened, replica);
-    let set_outvoted = |outvoted_at| {
-        delivery.send(ToDelivery::Notes(Notes {
-            outvoted_at,
-            ..Notes::default()
-        }))
-    };
+    let set_outvoted = |outvoted_at| delivery.send(outvoted_notes(outvoted_at));
     let wait = |read_index| WaitFor::new(LogIndex(read_index), |count: &Count| Some(count.0));
 
     let (waiter, answer) = wait(3);

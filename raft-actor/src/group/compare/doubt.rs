@@ -6,18 +6,17 @@
 //! Invariants:
 //! - A node waits only while a voter with the same version serves, and can provide a fingerprint.
 //! - Like a copy, a node in doubt has no vote, so new nodes cannot outvote the only one that has the data.
-//! - After a difference, only an equal comparison or an operator's decision ends the doubt.
 
 use std::time::Duration;
 
 use raft_core::{LogIndex, NodeId};
-use raft_storage::notes::{DOUBT, TIE};
 
 use super::ReplicaStatus;
 use super::verdict::compared_parts;
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::machine::fingerprint::Parts;
+use crate::shared::integrity::Finding;
 
 /// How long a node waits for another voter to serve. After an election, none does for a moment.
 const MAX_WAIT_FOR_WITNESS: Duration = Duration::from_secs(2);
@@ -39,10 +38,10 @@ impl<P: Ports> Group<P> {
     /// Notes a new doubt, and ends one that is resolved. Returns the index after which this node needs a comparison.
     pub(super) fn resolve_doubt(&mut self) -> Option<LogIndex> {
         let applied = self.ports.applied();
-        if self.notes.get(DOUBT).is_none() {
+        if !self.view.integrity.has_noted_doubt() {
             self.comparer.without_witness_since = None;
             if applied.has_new_doubt {
-                self.set_note(DOUBT, Some(LogIndex::ZERO));
+                self.record_finding(Finding::DoubtRaised);
             }
             return None;
         }
@@ -69,7 +68,7 @@ impl<P: Ports> Group<P> {
 
         if is_compared && witnesses.contains(&own) {
             tracing::info!("this node serves, because a voter has the same state");
-            self.set_note(DOUBT, None);
+            self.record_finding(Finding::WitnessAgrees);
         } else if is_compared && !self.is_comparing() {
             self.keep_doubt_after_difference(marker);
         } else if witnesses.is_empty() {
@@ -103,17 +102,14 @@ impl<P: Ports> Group<P> {
             .filter(|status| !cannot_fingerprint(status))
     }
 
-    /// The noted difference makes the node compare again from time to time.
     fn keep_doubt_after_difference(&mut self, marker: LogIndex) {
-        if self.notes.get(DOUBT).is_none_or(|noted| noted < marker) {
+        if self.record_difference(Finding::WitnessesDiffer(marker)) {
             tracing::error!(
                 index = %marker,
                 "this node does not serve, because its state differs from the voters', and its program could not read a field or a \
                  command of the log, which an earlier warning names. Return to the previous program, or keep the old name of a \
                  renamed field with `#[serde(rename)]`. Trusting another node does not correct the program"
             );
-            self.note_difference(marker);
-            self.set_note(DOUBT, Some(marker));
         }
     }
 
@@ -124,16 +120,10 @@ impl<P: Ports> Group<P> {
             && self.other_voters().next().is_some()
             && now < since + MAX_WAIT_FOR_WITNESS;
 
-        let has_differed = self
-            .notes
-            .get(DOUBT)
-            .is_some_and(|noted| noted > LogIndex::ZERO)
-            && self.notes.get(TIE).is_some();
-        if !may_find_one && !has_differed {
+        if !may_find_one && self.record_finding(Finding::NoWitness) {
             tracing::warn!(
                 "this node serves without a comparison, because no voter can provide a fingerprint of the same version"
             );
-            self.set_note(DOUBT, None);
         }
     }
 }

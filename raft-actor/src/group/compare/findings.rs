@@ -1,9 +1,6 @@
 //! What a node does when fingerprints or responses differ, and when they agree again.
 //!
 //! Invariants:
-//! - A difference stays noted until a comparison no longer finds it, or an operator has decided it.
-//! - A node leaves the minority when a majority has its state, when no other voter could serve, or by an operator's decision.
-//!   A tie changes nothing, because one stopped node of the majority is enough for a tie.
 //! - Only a member with a vote can *dispute* this node's responses, which lets a program with other outcomes start here.
 //! - An outvoted node keeps applying entries and keeps its whole log, so its state is still there to be trusted. It
 //!   serves again when a majority has the same responses, or when it no longer compares responses.
@@ -11,14 +8,12 @@
 use std::time::{Duration, Instant};
 
 use raft_core::LogIndex;
-use raft_storage::notes::{
-    COPY, DECLARED_WRONG, MINORITY, OUTVOTED, REBUILD, RESPONSES_CONFIRMED, TIE,
-};
 
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, ToDelivery};
 use crate::message::compare::{ComparedMember, Comparison, Verdict};
 use crate::monitoring::{HealthWarning, HistoryKind};
+use crate::shared::integrity::Finding;
 
 /// An outvoted node logs the growth of its log at this size, and again each time the growth has doubled.
 const FIRST_LOGGED_GROWTH_BYTES: u64 = 1 << 20;
@@ -44,20 +39,6 @@ impl Findings {
 impl<P: Ports> Group<P> {
     /// Publishes the notes with which this node has started.
     pub(crate) fn adopt_notes(&mut self) {
-        let notes = self.notes.summary();
-        let serving = &self.view.serving;
-
-        // A start treats the entries up to a difference as committed, but a repair may have shortened the log.
-        if notes
-            .differs_at
-            .is_some_and(|index| index > serving.last_at_start)
-        {
-            self.set_note(TIE, Some(serving.progress.index));
-        } else if notes.outvoted_at.is_some() {
-            // In a folder that an older release has written, an outvoted node has noted no difference.
-            self.note_difference(serving.progress.index);
-        }
-
         let compares_responses = self.view.config.compare_responses;
         if self.view.has_machine && !self.comparer.has_fingerprints && !compares_responses {
             tracing::info!(
@@ -66,30 +47,35 @@ impl<P: Ports> Group<P> {
             );
         }
 
-        // The difference stays noted, so the next comparison shows whether the state differs too.
-        if notes.outvoted_at.is_some() && !notes.is_declared_wrong && !compares_responses {
+        let was_outvoted = self.view.integrity.outvoted().is_some();
+        self.record_finding(Finding::Started {
+            applied: self.view.serving.progress.index,
+            last_entry: self.view.serving.last_at_start,
+            compares_responses,
+        });
+        if was_outvoted && self.view.integrity.outvoted().is_none() {
             tracing::warn!("this node serves again, because it no longer compares responses");
-            self.set_note(OUTVOTED, None);
         }
 
-        self.publish_notes();
+        self.publish_notes(self.view.integrity.notes());
     }
 
     pub(crate) fn comparison_warning(&self) -> Option<HealthWarning> {
-        let notes = self.notes.summary();
-        if let Some(index) = notes.outvoted_at {
+        let integrity = &self.view.integrity;
+        if let Some(outvoted) = integrity.outvoted() {
             return Some(HealthWarning::Outvoted {
-                index,
-                is_rebuilding: notes.is_rebuilding && self.comparer.rebuild.is_active(),
+                index: outvoted.index,
+                is_rebuilding: integrity.is_rebuilding() && self.comparer.rebuild.is_active(),
                 log_bytes: self.log_growth_bytes(),
             });
         }
 
-        notes.differs_at.map(|index| HealthWarning::ReplicasDiffer {
+        let difference = integrity.difference()?;
+        Some(HealthWarning::ReplicasDiffer {
             agreed: self.comparer.findings.agreed,
-            index,
-            is_in_minority: notes.is_in_minority,
-            is_in_doubt: notes.is_in_doubt,
+            index: difference.index,
+            is_in_minority: difference.is_in_minority,
+            is_in_doubt: integrity.has_noted_doubt(),
         })
     }
 
@@ -164,8 +150,7 @@ impl<P: Ports> Group<P> {
                 if !found.has_ignored_difference() {
                     self.ports.deliver(ToDelivery::Agreed(index));
                 }
-                self.set_note(COPY, None);
-                self.clear_difference();
+                self.record_finding(Finding::AllEqual);
             }
             Verdict::Incomplete => {
                 tracing::info!(%index, "no replica differs, but not all voters were compared");
@@ -181,11 +166,11 @@ impl<P: Ports> Group<P> {
                     .members
                     .iter()
                     .filter(|member| member.missing.is_some())
-                    .all(|member| self.is_outvoted(member.id) || !votes(member.id));
+                    .all(|member| self.is_outvoted_or_halted(member.id) || !votes(member.id));
                 if covers_serving_voters {
-                    self.clear_difference();
+                    self.record_finding(Finding::OthersOutvoted);
                 } else if self.has_majority_in(found) {
-                    self.set_note(MINORITY, None);
+                    self.record_finding(Finding::MajorityEqual);
                 }
             }
             Verdict::MinorityDiffers => {
@@ -199,8 +184,10 @@ impl<P: Ports> Group<P> {
                 let is_in_minority = found
                     .member(self.view.id)
                     .is_some_and(|own| own.is_in_minority);
-                self.note_difference_and_dispute(index, is_in_minority);
-                self.set_note(MINORITY, is_in_minority.then_some(index));
+                self.record_difference(Finding::MinorityDiffers {
+                    index,
+                    is_in_minority,
+                });
             }
             Verdict::Tie => {
                 tracing::error!(%index, "the replicas differ in {parts}, and no majority agrees: stop the clients that write, replace no node, and run `raftctl compare`");
@@ -208,7 +195,7 @@ impl<P: Ports> Group<P> {
                 let configuration = self.view.raft().map(|raft| raft.configuration());
                 let is_disputed =
                     configuration.is_some_and(|it| found.disputes_responses(self.view.id, it));
-                self.note_difference_and_dispute(index, is_disputed);
+                self.record_difference(Finding::Tie { index, is_disputed });
             }
         }
     }
@@ -219,36 +206,12 @@ impl<P: Ports> Group<P> {
         configuration.is_some_and(|it| found.confirms(self.view.id, it))
     }
 
-    /// Notes a difference at `index`, which this node must have applied.
-    pub(crate) fn note_difference(&mut self, index: LogIndex) {
-        let before = self.notes.get(TIE);
-        if before.is_none() {
+    /// Records a finding with which a difference can begin. Returns whether the finding has changed a note.
+    pub(super) fn record_difference(&mut self, finding: Finding) -> bool {
+        if self.view.integrity.difference().is_none() {
             self.comparer.findings.differs_since = self.view.now.instant;
         }
-        self.set_note(TIE, before.max(Some(index)));
-    }
-
-    /// Notes a difference at `index`, and whether this node's responses are disputed there. A later dispute stays.
-    fn note_difference_and_dispute(&mut self, index: LogIndex, is_disputed: bool) {
-        let notes = self.notes.summary();
-        let has_later_dispute = notes.has_disputed_responses && notes.differs_at > Some(index);
-        let confirmed_at = if is_disputed || has_later_dispute {
-            None
-        } else {
-            notes.differs_at.max(Some(index))
-        };
-
-        self.set_note(RESPONSES_CONFIRMED, confirmed_at);
-        self.note_difference(index);
-    }
-
-    /// Forgets the difference, unless this node is outvoted: a restart must still bring back the state that differed.
-    pub(super) fn clear_difference(&mut self) {
-        if self.notes.get(OUTVOTED).is_none() {
-            self.set_note(MINORITY, None);
-            self.set_note(TIE, None);
-            self.set_note(RESPONSES_CONFIRMED, None);
-        }
+        self.record_finding(finding)
     }
 
     /// Notes that the responses differ between the entries `agreed` and `index`, and that no majority agrees.
@@ -261,37 +224,29 @@ impl<P: Ports> Group<P> {
         if self.view.has_machine && index > self.comparer.requests.decided_at {
             let findings = &mut self.comparer.findings;
             findings.agreed = findings.agreed.max(agreed);
-            self.note_difference_and_dispute(index, is_disputed);
+            self.record_difference(Finding::Tie { index, is_disputed });
         }
     }
 
     /// Tells the peers why this node is about to stop, so that they can tell the operator.
     pub(crate) fn on_diverged(&mut self, index: LogIndex) {
         self.become_outvoted(index, "its responses differ from the majority's");
-        self.comparer.own.is_outvoted = true;
+        self.comparer.own.is_outvoted_or_halted = true;
         self.send_replica_status();
     }
 
     /// Takes this node out of service, because its state differs at `index`, which it must have applied.
     pub(crate) fn become_outvoted(&mut self, index: LogIndex, why: &str) {
-        if self.view.has_machine && self.notes.get(OUTVOTED).is_none() {
+        if self.view.has_machine && self.record_difference(Finding::Outvoted(index)) {
             tracing::error!(%index, "this node no longer serves, because {why}");
             self.record(HistoryKind::Outvoted, self.view.id, why, None);
-
-            // An older release may have left these notes in the folder after a rebuild.
-            self.set_note(REBUILD, None);
-            self.set_note(DECLARED_WRONG, None);
-            self.note_difference(index);
-            self.set_note(OUTVOTED, Some(index));
         }
     }
 
     /// Lets an outvoted node serve again, unless an operator has decided in the meantime that its state is wrong.
     pub(crate) fn on_responses_agree(&mut self, index: LogIndex) {
-        let notes = self.notes.summary();
-        if notes.outvoted_at.is_some_and(|at| at <= index) && !notes.is_rebuilding {
+        if self.record_finding(Finding::ResponsesAgree(index)) {
             tracing::warn!(%index, "this node serves again, because a majority has the same responses");
-            self.set_note(OUTVOTED, None);
         }
     }
 

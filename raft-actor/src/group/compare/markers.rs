@@ -58,13 +58,14 @@ impl<P: Ports> Group<P> {
     pub(super) fn wanted_marker(&self) -> Option<LogIndex> {
         let comparer = &self.comparer;
         let (marker, _) = comparer.marker;
-        let notes = self.notes.summary();
         let view = &self.view;
-        let differs = notes.differs_at.is_some();
+        let integrity = &view.integrity;
+        let differs = integrity.difference().is_some();
 
         // A node in the minority does not serve, but has the most to gain, for example during a rolling upgrade.
         let can_take_part = |id| {
-            view.can_serve(id) || (id == view.id && notes.is_in_minority && view.has_recent_state())
+            view.can_serve(id)
+                || (id == view.id && integrity.is_in_minority() && view.has_recent_state())
         };
 
         // The verdict probably changes if a member has missed the last comparison, or has begun a rebuild since.
@@ -75,7 +76,7 @@ impl<P: Ports> Group<P> {
                 status.is_rebuilding && differs
             }
         };
-        let has_doubt = (notes.is_copy || differs)
+        let may_change = (integrity.copied_at().is_some() || differs)
             && can_take_part(view.id)
             && self.live_statuses().any(has_changed);
 
@@ -83,11 +84,11 @@ impl<P: Ports> Group<P> {
         let since = comparer.findings.differs_since;
         let checked_at = comparer.busy_at.map_or(since, |at| at.max(since));
         let is_recheck_due = differs
-            && !notes.is_rebuilding
+            && !integrity.is_rebuilding()
             && view.now.instant >= checked_at + MIN_RECHECK_PAUSE.max(checked_at - since);
 
         let requested = comparer.requests.wanted_marker();
-        if (has_doubt || is_recheck_due) && !self.is_comparing() {
+        if (may_change || is_recheck_due) && !self.is_comparing() {
             requested.max(Some(marker))
         } else {
             requested

@@ -29,7 +29,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use raft_core::{LogId, LogIndex};
-use raft_storage::notes::{COPY, DOUBT};
 
 pub(crate) use self::request::CompareReply;
 pub(crate) use self::status::ReplicaStatus;
@@ -142,11 +141,12 @@ impl<P: Ports> Group<P> {
 
         comparer.record_marker(index, self.view.now.instant);
         comparer.has_fingerprints = !pinned.writer.as_ref().is_ok_and(|it| it.0.is_none());
-        let is_in_doubt = self.notes.get(DOUBT).is_some() || self.ports.applied().has_new_doubt;
-        comparer.own.is_copy = self.notes.get(COPY).is_some() || is_in_doubt;
+        let applied = self.ports.applied();
+        self.view.integrity.set_new_doubt(applied.has_new_doubt);
+        comparer.own.is_copy = !self.view.integrity.votes_with_fingerprint();
         comparer.own.version = comparer
             .has_fingerprints
-            .then_some(self.ports.applied().supported.machine);
+            .then_some(applied.supported.machine);
         comparer.own.marker = index;
         comparer.own.parts = None;
 

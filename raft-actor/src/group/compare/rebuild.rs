@@ -8,7 +8,7 @@
 //! - An outvoted node accepts no snapshot without an operator's decision.
 //! - Nothing is replaced before the state is durably [set aside](super::set_aside), and the state machine has shown that
 //!   it can restore the snapshot.
-//! - A leader whose own state is in doubt sends no snapshot for a rebuild.
+//! - A leader whose own state may differ sends no snapshot for a rebuild.
 //! - After a crash before the snapshot is recorded, the rebuild begins again.
 
 use std::collections::BTreeMap;
@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 
 use raft_core::{Input, InstallSnapshot, LogId, LogIndex, NodeId, SnapshotMeta};
 use raft_net::SnapshotArrived;
-use raft_storage::notes::{COPY, DECLARED_WRONG, OUTVOTED, REBUILD, TIE};
 
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, ToDelivery};
 use crate::group::view::Lifecycle;
 use crate::message::reply::Reply;
+use crate::shared::integrity::Finding;
 use crate::shared::message::Apply;
 use crate::shared::message::{SetAside, SetAsideError};
 
@@ -70,17 +70,11 @@ impl Rebuild {
 }
 
 impl<P: Ports> Group<P> {
-    /// Whether this node's state may be the only one of its kind, so that a snapshot must not simply replace it.
-    pub(crate) fn is_state_disputed(&self) -> bool {
-        self.notes.get(TIE).is_some() || self.view.serving.is_unconfirmed()
-    }
-
     /// Returns why this node accepts no snapshot now, if that is because its state is disputed.
     pub(crate) fn snapshot_refusal(&self) -> Option<&'static str> {
-        let notes = self.notes.summary();
         let rebuild = &self.comparer.rebuild;
 
-        if notes.outvoted_at.is_some() && !notes.is_rebuilding {
+        if !self.view.integrity.accepts_snapshots() {
             Some(
                 "the receiving node is outvoted, and keeps its state until an operator runs `raftctl compare --trust`",
             )
@@ -106,29 +100,20 @@ impl<P: Ports> Group<P> {
 
     /// Whether this node has accepted the snapshot for its rebuild.
     pub(super) fn has_rebuild_snapshot(&self) -> bool {
-        let Some(copied_at) = self.notes.get(COPY) else {
-            return false;
-        };
-        self.notes.summary().is_rebuilding
-            && self
-                .notes
-                .get(REBUILD)
-                .is_none_or(|decided| copied_at > decided)
-            && !self.snapshots.is_older_than(copied_at)
+        let integrity = &self.view.integrity;
+        match (integrity.copied_at(), integrity.rebuilds_after()) {
+            (Some(copied_at), Some(after)) => {
+                copied_at > after && !self.snapshots.is_older_than(copied_at)
+            }
+            _ => false,
+        }
     }
 
     /// Returns the index after which a snapshot for a rebuild must end. The node accepts that snapshot even if it has
     /// already committed the snapshot's entries.
     pub(crate) fn wanted_snapshot(&self) -> Option<LogIndex> {
-        let is_wanted = self.view.serving.is_unconfirmed()
-            && self.notes.summary().is_rebuilding
-            && !self.has_rebuild_snapshot();
-        if !is_wanted {
-            return None;
-        }
-
-        let decided = self.notes.get(REBUILD)?;
-        Some(decided.max(self.comparer.rebuild.applied))
+        let after = self.view.integrity.rebuilds_after()?;
+        (!self.has_rebuild_snapshot()).then_some(after.max(self.comparer.rebuild.applied))
     }
 
     /// Has the applier prepare for a snapshot that would replace a disputed state.
@@ -142,7 +127,7 @@ impl<P: Ports> Group<P> {
     }
 
     pub(crate) fn on_state_set_aside(&mut self, result: Result<LogIndex, SetAsideError>) {
-        let is_rebuilding = self.notes.summary().is_rebuilding;
+        let is_rebuilding = self.view.integrity.is_rebuilding();
         let rebuild = &mut self.comparer.rebuild;
         let Stage::Preparing(arrived, reply) = std::mem::take(&mut rebuild.stage) else {
             return;
@@ -160,7 +145,7 @@ impl<P: Ports> Group<P> {
             Err(SetAsideError::Outdated(applied)) => rebuild.applied = applied,
             Err(error @ SetAsideError::Restore(_)) if is_rebuilding => {
                 tracing::error!("gave up the rebuild: {error}. Then trust the node again");
-                self.set_note(REBUILD, None);
+                self.record_finding(Finding::RebuildFailed);
             }
             Err(error) => {
                 tracing::error!("trying again after {pause:?}: {error}");
@@ -207,20 +192,16 @@ impl<P: Ports> Group<P> {
 
     /// Called when a peer's snapshot is about to replace this node's state.
     pub(crate) fn become_copy(&mut self, last: LogIndex) {
-        let is_copy = self.comparer.has_fingerprints || self.is_state_disputed();
         let comparer = &mut self.comparer;
         comparer.own.marker = LogIndex::ZERO;
         comparer.own.parts = None;
         comparer.ignored_through = last;
         comparer.hashing = None;
 
-        if self.notes.summary().is_rebuilding {
-            // A node that is far behind also accepts a snapshot from before the decision.
-            self.set_note(REBUILD, Some(last.prev()));
-        }
-        if is_copy {
-            self.set_note(COPY, Some(last));
-        }
+        self.record_finding(Finding::SnapshotAccepted {
+            last,
+            has_fingerprints: self.comparer.has_fingerprints,
+        });
     }
 
     pub(super) fn continue_rebuild(&mut self) {
@@ -233,28 +214,20 @@ impl<P: Ports> Group<P> {
         }
 
         let applied = self.ports.applied().index;
-        if self.has_rebuild_snapshot() && self.notes.get(COPY).is_none_or(|index| index <= applied)
-        {
+        let copied_at = self.view.integrity.copied_at();
+        if self.has_rebuild_snapshot() && copied_at.is_some_and(|index| index <= applied) {
             tracing::warn!("this node has rebuilt its state from the leader's snapshot");
-            self.end_outvoting();
+            self.record_finding(Finding::Rebuilt);
         }
 
         self.comparer.rebuild.applied = self.comparer.rebuild.applied.max(applied);
         self.comparer.own.wants_snapshot_after = self.wanted_snapshot();
     }
 
-    /// Returns this node to service with the state that it has now.
-    pub(super) fn end_outvoting(&mut self) {
-        self.set_note(OUTVOTED, None);
-        self.set_note(REBUILD, None);
-        self.set_note(DECLARED_WRONG, None);
-        self.clear_difference();
-    }
-
     /// Sends a snapshot to each peer that has asked this leader for one after an operator's decision.
     pub(super) fn serve_rebuilds(&mut self) {
-        let is_in_doubt = self.notes.get(TIE).is_some();
-        if !self.view.leads() || !self.view.can_serve(self.view.id) || is_in_doubt {
+        let is_disputed = self.view.integrity.is_disputed();
+        if !self.view.leads() || !self.view.can_serve(self.view.id) || is_disputed {
             return;
         }
 

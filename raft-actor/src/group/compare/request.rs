@@ -6,7 +6,6 @@
 use std::time::{Duration, Instant};
 
 use raft_core::{LogIndex, NodeId, Raft};
-use raft_storage::notes::{COPY, DECLARED_WRONG, DOUBT, OUTVOTED, REBUILD};
 
 use super::status::Decision;
 use super::verdict::compared_parts;
@@ -14,6 +13,7 @@ use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::message::compare::{Compare, CompareError, Comparison, Verdict};
 use crate::message::reply::Reply;
+use crate::shared::integrity::Finding;
 
 /// For how long a node repeats a decision to its peers.
 const DECISION_TIME: Duration = Duration::from_secs(5);
@@ -144,7 +144,10 @@ impl<P: Ports> Group<P> {
     /// An outvoted node that is far behind refuses the leader's snapshot. If the majority depends on that node, no marker
     /// is committed until the node is rebuilt. Returns whether a rebuild has begun.
     fn trust_leader_without_comparison(&mut self, trusted: NodeId) -> bool {
-        let wrong: Vec<_> = self.members().filter(|id| self.is_outvoted(*id)).collect();
+        let wrong: Vec<_> = self
+            .members()
+            .filter(|id| self.is_outvoted_or_halted(*id))
+            .collect();
         if self.view.leader() != Some(trusted) || wrong.is_empty() || wrong.contains(&trusted) {
             return false;
         }
@@ -174,7 +177,8 @@ impl<P: Ports> Group<P> {
                 if self.has_damaged_database(member.id) {
                     true
                 } else if member.missing.is_some() {
-                    self.is_outvoted(member.id) || self.waits_at_removed_variant(member.id, trusted)
+                    self.is_outvoted_or_halted(member.id)
+                        || self.waits_at_removed_variant(member.id, trusted)
                 } else if counts_responses {
                     member.ignored_responses != right.ignored_responses
                 } else {
@@ -232,8 +236,9 @@ impl<P: Ports> Group<P> {
             ref wrong,
         } = *decision;
 
-        let is_replaced = self.notes.get(COPY).is_some_and(|copied| copied > index)
-            || self.has_rebuild_snapshot();
+        let copied_at = self.view.integrity.copied_at();
+        let is_replaced =
+            copied_at.is_some_and(|copied| copied > index) || self.has_rebuild_snapshot();
         let requests = &mut self.comparer.requests;
         if index <= requests.decided_at || is_replaced {
             return;
@@ -246,12 +251,11 @@ impl<P: Ports> Group<P> {
             let applied = self.ports.applied().index;
             let why = format!("an operator has decided that node {trusted} is right");
             self.become_outvoted(index.min(applied), &why);
-            let decided_at = self.notes.get(OUTVOTED).max(Some(index));
-            self.set_note(DECLARED_WRONG, decided_at);
 
-            if self.ports.applied().waits_at_variant
-                && !self.waits_at_removed_variant(self.view.id, trusted)
-            {
+            let can_rebuild = !self.ports.applied().waits_at_variant
+                || self.waits_at_removed_variant(self.view.id, trusted);
+            self.record_finding(Finding::DeclaredWrong { index, can_rebuild });
+            if !can_rebuild {
                 tracing::error!(
                     "this program lacks a command, so upgrade this node, and trust node {trusted} again"
                 );
@@ -262,16 +266,13 @@ impl<P: Ports> Group<P> {
             self.comparer.rebuild.has_trusted_state =
                 has_fingerprints && self.has_same_fingerprint(trusted, index, false);
             self.comparer.rebuild.retry_now();
-            self.set_note(REBUILD, decided_at);
         } else if trusted == self.view.id
             || self.has_same_fingerprint(trusted, index, self.view.config.compare_responses)
         {
             tracing::warn!(%index, "an operator has trusted node {trusted}, and this node has the same state");
-            self.set_note(DOUBT, None);
-            self.end_outvoting();
+            self.record_finding(Finding::Trusted);
         } else if !wrong.is_empty() {
-            // This node may differ too, so as the leader it must not pass its state on before the next comparison.
-            self.note_difference(self.ports.applied().index);
+            self.record_difference(Finding::LeftUndecided(self.ports.applied().index));
         }
     }
 

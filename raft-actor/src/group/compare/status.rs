@@ -30,8 +30,8 @@ pub(crate) struct ReplicaStatus {
     pub(super) version: Option<u32>,
     /// Whether the sender was a copy or in doubt at that marker.
     pub(super) is_copy: bool,
-    /// Whether the sender is outvoted now.
-    pub(super) is_outvoted: bool,
+    #[serde(rename = "is_outvoted")]
+    pub(super) is_outvoted_or_halted: bool,
     /// Asks the leader for a marker after this index.
     pub(super) wants_marker_after: Option<LogIndex>,
     /// Asks the leader for a full snapshot that ends after this index.
@@ -72,24 +72,23 @@ impl ReplicaStatus {
 }
 
 impl<P: Ports> Group<P> {
+    /// Derives the flags that the peers, the reports and the metrics have for this node.
     pub(crate) fn update_own_status(&mut self) {
-        let is_damaged = self.is_database_damaged();
-        let notes = self.notes.summary();
+        let applied = self.ports.applied();
+        let integrity = &mut self.view.integrity;
+        integrity.set_halted(applied.is_halted);
 
         let own = &mut self.comparer.own;
-        own.is_halted = self.ports.applied().is_halted;
-        own.is_outvoted = notes.outvoted_at.is_some() || own.is_halted;
-        own.is_rebuilding = notes.is_rebuilding;
-        own.is_in_minority = notes.is_in_minority;
-        own.is_damaged = is_damaged;
-        own.wants_conversion = self.memory.wants_conversion() && !is_damaged;
-        own.waits_at_variant = self.ports.applied().waits_at_variant && self.snapshots.is_on_disk;
+        own.is_halted = integrity.is_halted();
+        own.is_outvoted_or_halted = integrity.is_outvoted_or_halted();
+        own.is_rebuilding = integrity.is_rebuilding();
+        own.is_in_minority = integrity.is_in_minority();
+        own.is_damaged = integrity.damage().is_some();
+        own.wants_conversion = self.memory.wants_conversion() && !own.is_damaged;
+        own.waits_at_variant = applied.waits_at_variant && self.snapshots.is_on_disk;
 
-        self.view.serving.is_outvoted = own.is_outvoted || notes.is_in_doubt;
-        self.view.serving.is_in_minority = notes.is_in_minority;
-        self.comparer
-            .outvoted_gauge
-            .set_count(own.is_outvoted.into());
+        let count = own.is_outvoted_or_halted.into();
+        self.comparer.outvoted_gauge.set_count(count);
     }
 
     pub(super) fn replica_status(&self, id: NodeId) -> Option<&ReplicaStatus> {
@@ -111,8 +110,9 @@ impl<P: Ports> Group<P> {
             .filter_map(|id| Some((id, self.replica_status(id)?)))
     }
 
-    pub(crate) fn is_outvoted(&self, id: NodeId) -> bool {
-        self.replica_status(id).is_some_and(|it| it.is_outvoted)
+    pub(crate) fn is_outvoted_or_halted(&self, id: NodeId) -> bool {
+        self.replica_status(id)
+            .is_some_and(|it| it.is_outvoted_or_halted)
     }
 
     /// Whether member `id` waits at a variant, although it has the same program as member `other`, which does not wait.

@@ -8,7 +8,7 @@ use std::time::UNIX_EPOCH;
 
 use raft_core::{Entry, EntryKind, InstallSnapshot, NodeId, Raft, SnapshotMeta, Term};
 use raft_net::{Abilities, SnapshotArrived};
-use raft_storage::notes::{OUTVOTED, REBUILD, TIE};
+use raft_storage::notes::{COPY, OUTVOTED, REBUILD, TIE};
 use tokio::sync::oneshot;
 
 use super::status::Decision;
@@ -20,8 +20,8 @@ use crate::group::view::tests::cluster_views;
 use crate::ledger::empty::is_marker;
 use crate::message::reply::Reply;
 use crate::monitoring::{ConditionKind, HealthWarning, UnhealthyReason};
+use crate::shared::integrity::Integrity;
 use crate::shared::message::SetAsideError;
-use crate::shared::notes::Notes;
 use crate::simulation::Node;
 
 const MARKER: LogIndex = LogIndex(9);
@@ -62,17 +62,17 @@ fn report(node: &mut Node, ids: [NodeId; 3], index: LogIndex, states: [u128; 3])
 fn differs_after(node: &mut Node, ids: [NodeId; 3], index: LogIndex, states: [u128; 3]) -> bool {
     report(node, ids, index, states);
     node.group().conclude_comparison();
-    node.group().notes.summary().differs_at.is_some()
+    node.group().view.integrity.difference().is_some()
 }
 
-fn follow(node: &mut Node, index: LogIndex, trusted: NodeId, wrong: &[NodeId]) -> Notes {
+fn follow(node: &mut Node, index: LogIndex, trusted: NodeId, wrong: &[NodeId]) -> Integrity {
     let wrong = wrong.to_vec();
     node.group().follow_decision(&Decision {
         index,
         trusted,
         wrong,
     });
-    node.group().notes.summary()
+    node.group().view.integrity.clone()
 }
 
 /// Asks to trust a node, and lets `meanwhile` happen. Returns the nodes that are declared wrong, if there is a decision.
@@ -114,12 +114,12 @@ async fn a_late_result_changes_the_verdict_but_a_forgotten_one_does_not() {
     let (mut node, ids) = leader();
     assert!(!differs_after(&mut node, ids, MARKER, [1, 1, 0]));
     assert!(differs_after(&mut node, ids, MARKER, [1, 1, 2]));
-    status(&mut node, ids[2]).is_outvoted = true;
+    status(&mut node, ids[2]).is_outvoted_or_halted = true;
     assert!(differs_after(&mut node, ids, MARKER, [1, 1, 0]));
     // The outvoted node has its own warning, but a node that is only down has none.
-    status(&mut node, ids[2]).is_outvoted = false;
+    status(&mut node, ids[2]).is_outvoted_or_halted = false;
     assert!(differs_after(&mut node, ids, MARKER.next(), [1, 1, 0]));
-    status(&mut node, ids[2]).is_outvoted = true;
+    status(&mut node, ids[2]).is_outvoted_or_halted = true;
     assert!(!differs_after(
         &mut node,
         ids,
@@ -164,7 +164,7 @@ async fn a_verdict_does_not_count_without_this_node_or_against_a_decision() {
     follow(&mut node, MARKER, ids[0], &[ids[2]]);
     assert!(!differs_after(&mut node, ids, MARKER, [1, 1, 2]));
     node.group().on_responses_tied(LogIndex::ZERO, MARKER, true);
-    assert_eq!(node.group().notes.summary().differs_at, None);
+    assert_eq!(node.group().view.integrity.difference(), None);
     assert!(differs_after(&mut node, ids, MARKER.next(), [1, 1, 2]));
 }
 
@@ -188,7 +188,7 @@ async fn only_a_vote_disputes_the_responses() {
 
         node.group().conclude_comparison();
         assert_eq!(
-            node.group().notes.summary().has_disputed_responses,
+            node.group().view.integrity.has_disputed_responses(),
             !is_copy
         );
     }
@@ -201,13 +201,13 @@ async fn a_comparison_does_not_overrule_a_later_tie_of_the_responses() {
         node.group()
             .on_responses_tied(LogIndex::ZERO, MARKER.next(), is_disputed);
         assert_eq!(
-            node.group().notes.summary().has_disputed_responses,
+            node.group().view.integrity.has_disputed_responses(),
             is_disputed
         );
 
         assert!(differs_after(&mut node, ids, MARKER, [1, 2, 0]));
         assert_eq!(
-            node.group().notes.summary().has_disputed_responses,
+            node.group().view.integrity.has_disputed_responses(),
             is_disputed
         );
     }
@@ -218,15 +218,18 @@ async fn only_an_agreement_from_the_difference_on_and_without_a_decision_ends_th
     let (mut node, ids) = leader();
     let is_outvoted_after = |node: &mut Node, index| {
         node.group().on_responses_agree(index);
-        node.group().notes.summary().outvoted_at.is_some()
+        node.group().view.integrity.outvoted().is_some()
     };
     node.group().become_outvoted(MARKER, "");
     assert!(is_outvoted_after(&mut node, MARKER.prev()));
     assert!(!is_outvoted_after(&mut node, MARKER));
     node.group().become_outvoted(MARKER, "");
-    let notes = follow(&mut node, MARKER.next(), ids[1], &[ids[0]]);
+    let integrity = follow(&mut node, MARKER.next(), ids[1], &[ids[0]]);
     assert_eq!(
-        (notes.outvoted_at, notes.is_rebuilding),
+        (
+            integrity.outvoted().map(|it| it.index),
+            integrity.is_rebuilding()
+        ),
         (Some(MARKER), true)
     );
     assert!(is_outvoted_after(&mut node, MARKER.next()));
@@ -255,7 +258,7 @@ async fn notes_that_an_older_release_or_a_repair_has_left_cause_no_rebuild() {
     for (last, differs_at) in [(MARKER, MARKER), (MARKER.prev(), LogIndex::ZERO)] {
         group.view.serving.last_at_start = last;
         group.adopt_notes();
-        assert_eq!(group.notes.get(TIE), Some(differs_at));
+        assert_eq!(group.view.integrity.difference().unwrap().index, differs_at);
     }
 }
 
@@ -264,12 +267,12 @@ async fn a_decision_counts_once_and_only_for_the_state_that_it_is_about() {
     let (mut node, ids) = leader();
     node.group().set_note(COPY, Some(MARKER));
     node.group().snapshots.snapshot_index = MARKER;
-    assert!(!follow(&mut node, MARKER.prev(), ids[1], &[ids[0]]).is_rebuilding);
-    assert!(follow(&mut node, MARKER, ids[1], &[ids[0]]).is_rebuilding);
+    assert!(!follow(&mut node, MARKER.prev(), ids[1], &[ids[0]]).is_rebuilding());
+    assert!(follow(&mut node, MARKER, ids[1], &[ids[0]]).is_rebuilding());
     assert!(node.group().ignores_digests());
     assert_eq!(node.group().wanted_snapshot(), Some(MARKER));
-    assert!(follow(&mut node, MARKER, ids[0], &[]).is_rebuilding);
-    assert!(!follow(&mut node, MARKER.next(), ids[0], &[]).is_rebuilding);
+    assert!(follow(&mut node, MARKER, ids[0], &[]).is_rebuilding());
+    assert!(!follow(&mut node, MARKER.next(), ids[0], &[]).is_rebuilding());
     time_out(&mut node);
     assert!(!node.group().ignores_digests());
 }
@@ -285,9 +288,9 @@ async fn a_decision_clears_only_a_node_that_has_the_trusted_fingerprint() {
         let (mut node, ids) = leader();
         node.group().become_outvoted(MARKER.prev(), "");
         report(&mut node, ids, MARKER, states);
-        let notes = follow(&mut node, index, ids[1], &[ids[2]]);
+        let integrity = follow(&mut node, index, ids[1], &[ids[2]]);
         assert_eq!(
-            notes.outvoted_at.is_none(),
+            integrity.outvoted().is_none(),
             is_cleared,
             "{states:?} at {index}"
         );
@@ -299,8 +302,8 @@ async fn a_leader_that_the_decision_has_missed_is_in_doubt() {
     for (states, is_in_doubt) in [([1, 1, 2], false), ([0, 1, 2], true)] {
         let (mut node, ids) = leader();
         report(&mut node, ids, MARKER, states);
-        let notes = follow(&mut node, MARKER, ids[1], &[ids[2]]);
-        assert_eq!(notes.differs_at.is_some(), is_in_doubt);
+        let integrity = follow(&mut node, MARKER, ids[1], &[ids[2]]);
+        assert_eq!(integrity.difference().is_some(), is_in_doubt);
     }
 }
 
@@ -347,7 +350,7 @@ async fn without_a_comparison_only_a_leader_that_serves_can_be_trusted() {
     ] {
         let (mut node, ids) = leader();
         for place in outvoted {
-            status(&mut node, ids[*place]).is_outvoted = true;
+            status(&mut node, ids[*place]).is_outvoted_or_halted = true;
         }
         let expected = is_decided.then(|| vec![ids[2]]);
         assert_eq!(trust(&mut node, ids[trusted], time_out), expected);
@@ -399,7 +402,7 @@ async fn a_snapshot_is_kept_during_its_trial_and_a_failed_trial_causes_a_pause()
 
     group.on_state_set_aside(Err(SetAsideError::RestoreDatabase("disk full".into())));
     assert_eq!(answer.try_recv(), Ok(false));
-    assert!(group.notes.summary().is_rebuilding && group.snapshot_refusal().is_some());
+    assert!(group.view.integrity.is_rebuilding() && group.snapshot_refusal().is_some());
     time_out(&mut node);
     assert_eq!(node.group().snapshot_refusal(), None);
 }
@@ -421,7 +424,7 @@ async fn a_doubt_counts_before_it_is_noted() {
     node.reset_notes(&BTreeMap::new(), false, true);
 
     assert!(!node.sends_snapshot(ids[1]));
-    assert!(node.group().is_state_disputed());
+    assert!(node.group().view.integrity.is_disputed());
 }
 
 #[actix::test]
@@ -437,7 +440,7 @@ async fn a_report_gives_one_first_cause_for_a_member_that_differs_and_is_too_old
         let (mut node, [_, id, _]) = leader();
         node.set_progress(|progress| progress.versions.machine = 1);
         status(&mut node, id).is_in_minority = true;
-        status(&mut node, id).is_outvoted = is_outvoted;
+        status(&mut node, id).is_outvoted_or_halted = is_outvoted;
 
         let report = node.group().merge_report(UNIX_EPOCH);
         let member = report.members.iter().find(|it| it.id == id).unwrap();
@@ -488,9 +491,9 @@ async fn a_node_that_waits_at_a_variant_is_rebuilt_only_with_a_database_and_the_
         group.view.peers.get_mut(&trusted).unwrap().abilities = abilities;
         node.wait_at_variant();
 
-        let notes = follow(&mut node, MARKER, trusted, &[own]);
+        let integrity = follow(&mut node, MARKER, trusted, &[own]);
         assert_eq!(
-            (notes.outvoted_at.is_some(), notes.is_rebuilding),
+            (integrity.outvoted().is_some(), integrity.is_rebuilding()),
             (true, is_on_disk && is_same_program),
             "on disk: {is_on_disk}, same program: {is_same_program}"
         );

@@ -214,7 +214,7 @@ fn explain_missing_fingerprint(status: Option<&ReplicaStatus>) -> &'static str {
         Some(status) if status.is_damaged => "its database is damaged",
         Some(status) if status.waits_at_variant => "it waits at a command that its program lacks",
         Some(status) if status.is_paused() => "it is outvoted, and applies nothing",
-        Some(status) if status.is_outvoted => {
+        Some(status) if status.is_outvoted_or_halted => {
             "it is outvoted, and is unreachable or behind. If it is too far behind to catch up from the log, trust \
              another node, and read this node's state in `set-aside`"
         }

@@ -9,39 +9,32 @@
 //! - Unless only an index is damaged, the node keeps the log and the snapshot from which it could rebuild its database.
 
 use raft_core::LogIndex;
-use raft_storage::notes::DAMAGED;
 
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::machine::disk::damage::{Damage, StateError};
 use crate::machine::fingerprint::Parts;
+use crate::shared::integrity::Finding;
 
 /// What a node knows about damage in its database.
 #[derive(Default)]
 pub(crate) struct DatabaseDamage {
-    pub(crate) known: Option<Damage>,
     /// The last entry of the latest snapshot that was taken despite damage.
     pub(crate) in_snapshot: Option<LogIndex>,
     /// The last entry of the latest restored snapshot. A check at or before this entry has read an earlier database.
     restored_through: LogIndex,
 }
 
-impl DatabaseDamage {
-    /// Whether the log must keep its entries, because a rebuild of the database may need them.
-    pub(crate) fn stops_checkpoints(&self) -> bool {
-        self.known.is_some_and(|damage| damage > Damage::Index)
-    }
-}
-
 impl<P: Ports> Group<P> {
     /// Whether the database is known to be damaged in any way.
     pub(crate) fn is_database_damaged(&self) -> bool {
-        self.healing.database.known.is_some()
+        self.view.integrity.damage().is_some()
     }
 
-    /// Whether this process or an earlier one has found damage, and the database has not passed a check since.
-    pub(crate) fn needs_database_check(&self) -> bool {
-        self.snapshots.is_on_disk && self.notes.get(DAMAGED).is_some()
+    /// Whether the log must keep its entries, because a rebuild of the database may need them.
+    pub(crate) fn has_damage_beyond_an_index(&self) -> bool {
+        let damage = self.view.integrity.damage();
+        damage.is_some_and(|damage| damage > Damage::Index)
     }
 
     /// Handles damage that the applier has reported.
@@ -60,7 +53,7 @@ impl<P: Ports> Group<P> {
     }
 
     pub(crate) fn on_database_restored(&mut self) {
-        self.set_note(DAMAGED, None);
+        self.record_database_damage(None);
         self.snapshots.forget_failures_from_damage();
         self.healing.database = DatabaseDamage {
             restored_through: self.snapshots.snapshot_index,
@@ -69,18 +62,17 @@ impl<P: Ports> Group<P> {
     }
 
     fn set_database_damage(&mut self, damage: Option<Damage>) {
-        match (self.healing.database.known, damage) {
+        match (self.view.integrity.damage(), damage) {
             (None, Some(_)) => self.observer.metrics.node.damage_found.increment(1),
             (Some(_), None) => tracing::info!("the database has passed its checks again"),
             _ => {}
         }
-        self.healing.database.known = damage;
+        self.record_database_damage(damage);
+    }
 
-        let since = self
-            .notes
-            .get(DAMAGED)
-            .unwrap_or(self.ports.applied().index);
-        self.set_note(DAMAGED, damage.map(|_| since));
+    fn record_database_damage(&mut self, damage: Option<Damage>) {
+        let applied = self.ports.applied().index;
+        self.record_finding(Finding::Database { damage, applied });
     }
 
     /// Records what a fingerprint has found. Returns the fingerprint, unless the database is damaged.
@@ -91,7 +83,7 @@ impl<P: Ports> Group<P> {
     ) -> Result<Parts, String> {
         match &result {
             // Only a snapshot can show that this kind of damage is gone.
-            Ok(_) if self.healing.database.known == Some(Damage::File) => {
+            Ok(_) if self.view.integrity.damage() == Some(Damage::File) => {
                 return Err("the database is damaged or has lost files".to_owned());
             }
             Ok(_) => self.on_database_checked(index, None),

@@ -293,7 +293,7 @@ impl<P: Ports> Group<P> {
             can_heal,
             can_be_replaced,
             is_in_database,
-            is_in_index: is_in_database && !healing.database.stops_checkpoints(),
+            is_in_index: is_in_database && !self.has_damage_beyond_an_index(),
             can_rebuild: is_in_database && self.can_rebuild_database(),
         }
     }

@@ -8,6 +8,7 @@ use super::event::Event;
 use super::ports::Ports;
 use crate::group::Group;
 use crate::group::view::Lifecycle;
+use crate::shared::integrity::Finding;
 use crate::shared::message::FromDelivery;
 
 impl<P: Ports> Group<P> {
@@ -132,7 +133,7 @@ impl<P: Ports> Group<P> {
         self.check_versions();
         self.write_timer_entry();
         self.check_system_clock();
-        self.clear_failed_batch();
+        self.record_finding(Finding::Applied(self.ports.applied().index));
         self.compare_replicas();
         self.convert_in_turn();
         self.update_pace();
@@ -192,7 +193,9 @@ impl<P: Ports> Group<P> {
             } => self.on_responses_tied(agreed, index, is_disputed),
             FromDelivery::SetAside(result) => self.on_state_set_aside(result),
             FromDelivery::Diverged(index) => self.on_diverged(index),
-            FromDelivery::BatchFailed(last) => self.note_failed_batch(last),
+            FromDelivery::BatchFailed(last) => {
+                self.record_finding(Finding::BatchFailed(last));
+            }
             FromDelivery::DatabaseDamaged(damage) => self.on_database_damaged(damage),
             FromDelivery::ConversionEnded => self.end_conversion(),
             FromDelivery::SnapshotWanted => self.request_full_snapshot(LogIndex::ZERO, None),

@@ -24,7 +24,6 @@ use crate::group::membership::changes::Changes;
 use crate::group::membership::joining::{Admissions, Invitations, MemberSearch};
 use crate::group::membership::leaving::LeaveState;
 use crate::group::membership::requests::PendingRequests;
-use crate::group::notes::StoredNotes;
 use crate::group::observer::{PublishedState, StatusPublisher};
 use crate::group::only_voter::describe_only_member;
 use crate::group::pace::PaceControl;
@@ -49,6 +48,7 @@ use crate::group::view::{GroupView, Lifecycle, Now};
 use crate::group::{Group, PendingOutput};
 use crate::machine::snapshot_file;
 use crate::metrics::Registry;
+use crate::shared::integrity::Integrity;
 use crate::shared::link::Link;
 use crate::shared::memory::SharedMemory;
 use crate::shared::message::RecoveredState;
@@ -65,7 +65,6 @@ pub(crate) struct RecoveredGroup<L> {
     /// The index of the last entry in the log.
     pub(crate) last_index: LogIndex,
     has_fingerprints: bool,
-    notes: BTreeMap<String, LogIndex>,
 }
 
 /// The state that a group shares with the other components of its node.
@@ -176,6 +175,7 @@ impl<L: Link> RecoveredGroup<L> {
             leader_since: None,
             log_clock,
             serving: Serving::new(progress, last),
+            integrity: Integrity::of(&notes),
             has_known_leader: false,
             is_reading_first_entry: false,
             has_machine: state.has_machine,
@@ -197,7 +197,6 @@ impl<L: Link> RecoveredGroup<L> {
             },
             last_index: last,
             has_fingerprints: state.has_fingerprints,
-            notes,
         };
         Ok((start, store, cursors))
     }
@@ -295,7 +294,6 @@ impl<L: Link> RecoveredGroup<L> {
             queue: Rc::clone(&shared.queue),
             memory: Arc::clone(&shared.memory),
             admissions: Admissions::new(config, has_certificates, now.instant),
-            notes: StoredNotes(self.notes),
             comparer: Comparer::new(&view, self.has_fingerprints, &shared.metrics),
             conversion: Conversion::default(),
             pace: PaceControl::default(),

@@ -81,7 +81,7 @@ async fn operators_and_the_clients_of_a_node_that_cannot_serve_do_not_count() {
     read(&mut node, ReadIndex::for_operator());
     assert_eq!(pace_after(&mut node, Duration::ZERO), FULL_SPEED);
 
-    node.group().view.serving.is_outvoted = true;
+    node.group().view.integrity.set_new_doubt(true);
     read(&mut node, ReadIndex::new());
     assert_eq!(pace_after(&mut node, Duration::ZERO), FULL_SPEED);
 }

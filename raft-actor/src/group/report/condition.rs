@@ -14,9 +14,11 @@ use crate::group::obstacle::Obstacle;
 use crate::monitoring::{
     ConditionKind as Kind, MemberCondition, MemberReport, Severity, UnhealthyReason,
 };
+use crate::shared::integrity::Distrust;
 
 /// A member that is behind counts as catching up until its log has not grown for this long.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(5);
+const COMPARE: &str = "run `raftctl compare`";
 
 /// What the reporting node knows about a member, apart from its [`MemberReport`].
 #[derive(Default)]
@@ -38,7 +40,7 @@ pub(super) struct Evidence<'a> {
 
 /// Returns the condition of `member`.
 pub(super) fn condition_of(member: &MemberReport, evidence: &Evidence<'_>) -> MemberCondition {
-    let finding = mismatch(member, evidence)
+    let diagnosis = mismatch(member, evidence)
         .or_else(|| unreachable(member, evidence))
         .or_else(|| needs_operator(member, evidence))
         .or_else(|| not_serving(member, evidence))
@@ -47,23 +49,23 @@ pub(super) fn condition_of(member: &MemberReport, evidence: &Evidence<'_>) -> Me
     let has_warning = member.warnings.as_ref().is_some_and(|it| !it.is_empty());
     let severity = if member.unreachable_for.is_some() {
         Severity::Critical
-    } else if finding.kind != Kind::Healthy || finding.remedy.is_some() || has_warning {
+    } else if diagnosis.kind != Kind::Healthy || diagnosis.remedy.is_some() || has_warning {
         Severity::Warning
     } else {
         Severity::Ok
     };
 
     MemberCondition {
-        kind: finding.kind,
+        kind: diagnosis.kind,
         severity,
-        label: finding.label,
-        text: format!("Node {} {}", member.id, finding.predicate),
-        remedy: finding.remedy,
+        label: diagnosis.label,
+        text: format!("Node {} {}", member.id, diagnosis.predicate),
+        remedy: diagnosis.remedy,
     }
 }
 
 /// A condition without the member's id.
-struct Finding {
+struct Diagnosis {
     kind: Kind,
     label: String,
     /// The text after "Node 3".
@@ -71,7 +73,7 @@ struct Finding {
     remedy: Option<String>,
 }
 
-impl Finding {
+impl Diagnosis {
     fn new(kind: Kind, label: impl Into<String>, predicate: impl Into<String>) -> Self {
         Self {
             kind,
@@ -88,7 +90,7 @@ impl Finding {
 }
 
 /// A mismatch counts even if the leader still has an older connection, because the next election needs a new one.
-fn mismatch(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Finding> {
+fn mismatch(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Diagnosis> {
     let refusal = evidence.refusal?;
     let (kind, label) = match Mismatch::of(refusal)? {
         Mismatch::Secret => (Kind::OtherSecret, "another secret"),
@@ -113,13 +115,13 @@ fn mismatch(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Finding> {
         "is running, but node {} cannot connect to it, because {cause}",
         evidence.observer
     );
-    Some(Finding {
+    Some(Diagnosis {
         remedy,
-        ..Finding::new(kind, label, predicate)
+        ..Diagnosis::new(kind, label, predicate)
     })
 }
 
-fn unreachable(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Finding> {
+fn unreachable(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Diagnosis> {
     let time = rounded(member.unreachable_for?);
     if member.is_outvoted {
         let (label, problem) = if member.has_damaged_database {
@@ -127,16 +129,16 @@ fn unreachable(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Finding
         } else {
             ("stopped, outvoted", "its state differs from the others'")
         };
-        let finding = Finding::new(
+        let diagnosis = Diagnosis::new(
             Kind::Unreachable,
             label,
             format!("has stopped, and {problem}"),
         );
-        return Some(finding.remedy("start it again, and run `raftctl compare`"));
+        return Some(diagnosis.remedy("start it again, and run `raftctl compare`"));
     }
 
     let with_cause = |cause: &str| {
-        Finding::new(
+        Diagnosis::new(
             Kind::Unreachable,
             format!("unreachable for {time}"),
             format!("has been unreachable for {time}{cause}"),
@@ -144,8 +146,8 @@ fn unreachable(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Finding
     };
     if evidence.refusal == Some(&Refusal::Joining) {
         let predicate = "is starting, so it restores its state, replays its log or waits to join";
-        let finding = Finding::new(Kind::Unreachable, "starting", predicate);
-        return Some(finding.remedy("see its log for the progress"));
+        let diagnosis = Diagnosis::new(Kind::Unreachable, "starting", predicate);
+        return Some(diagnosis.remedy("see its log for the progress"));
     }
     if let Some(refusal) = evidence.refusal {
         let cause = format!(". Node {} reports: {refusal}", evidence.observer);
@@ -171,75 +173,67 @@ fn unreachable(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Finding
 }
 
 /// Returns a problem that does not end without an operator.
-fn needs_operator(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Finding> {
+fn needs_operator(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Diagnosis> {
     if member.is_outnumbered {
         let predicate = format!("refuses requests, because {}", UnhealthyReason::Outnumbered);
-        let finding = Finding::new(Kind::Outnumbered, "refuses requests", predicate);
-        return Some(finding.remedy("see its log"));
+        let diagnosis = Diagnosis::new(Kind::Outnumbered, "refuses requests", predicate);
+        return Some(diagnosis.remedy("see its log"));
     }
 
     let needs_rebuild = member.is_outvoted || member.waits_at_removed_variant;
     if member.is_too_old && !needs_rebuild {
         let predicate = "runs a program that is too old for the cluster";
-        let finding = Finding::new(Kind::ProgramTooOld, "program too old", predicate);
-        return Some(finding.remedy("start the newer one"));
+        let diagnosis = Diagnosis::new(Kind::ProgramTooOld, "program too old", predicate);
+        return Some(diagnosis.remedy("start the newer one"));
     }
 
     if (needs_rebuild || member.unhealthy.is_some())
-        && let Some(finding) = lack_of_space(member)
+        && let Some(diagnosis) = lack_of_space(member)
     {
-        return Some(finding);
+        return Some(diagnosis);
     }
 
-    // A node that has stopped applying because of damage is also marked as outvoted.
-    if member.is_outvoted && member.has_damaged_database {
-        let finding = Finding::new(
-            Kind::Damaged,
-            "damaged",
-            "has damaged data, and does not serve",
-        );
-        Some(finding.remedy("run `raftctl compare`"))
-    } else if member.is_outvoted {
-        let finding = Finding::new(
-            Kind::Outvoted,
-            "outvoted",
-            "is outvoted, and does not serve",
-        );
-        Some(finding.remedy("run `raftctl compare`"))
-    } else if member.waits_at_removed_variant {
-        let predicate = "waits at a command that the program no longer has";
-        let finding = Finding::new(Kind::NeedsRebuild, "needs a rebuild", predicate);
-        Some(finding.remedy("run `raftctl compare --trust NODE` with the leader"))
-    } else if member.unhealthy == Some(UnhealthyReason::Snapshot) {
+    let is_in_doubt = evidence.obstacle == Some(Obstacle::InDoubt);
+    let diagnosis = match Distrust::first(member.is_outvoted, is_in_doubt, member.is_in_minority) {
+        Some(Distrust::OutvotedOrHalted) if member.has_damaged_database => {
+            let predicate = "has damaged data, and does not serve";
+            Diagnosis::new(Kind::Damaged, "damaged", predicate).remedy(COMPARE)
+        }
+        Some(Distrust::OutvotedOrHalted) => {
+            let predicate = "is outvoted, and does not serve";
+            Diagnosis::new(Kind::Outvoted, "outvoted", predicate).remedy(COMPARE)
+        }
+        _ if member.waits_at_removed_variant => {
+            let predicate = "waits at a command that the program no longer has";
+            Diagnosis::new(Kind::NeedsRebuild, "needs a rebuild", predicate)
+                .remedy("run `raftctl compare --trust NODE` with the leader")
+        }
         // The snapshot replaces a state that is damaged or differs.
-        None
-    } else if evidence.obstacle == Some(Obstacle::InDoubt) {
-        // Such a member can also be in the minority, but trusting another node would not correct its program.
-        Some(describe_obstacle(Obstacle::InDoubt))
-    } else if member.is_in_minority && !member.has_damaged_database {
-        let finding = Finding::new(Kind::InMinority, "differs", "is in the minority");
-        Some(finding.remedy("run `raftctl compare`"))
-    } else if member.is_damaged {
-        let finding = Finding::new(Kind::Damaged, "damaged", "has damaged data");
-        Some(finding.remedy("keep it running, and follow its warning"))
-    } else {
-        None
-    }
+        _ if member.unhealthy == Some(UnhealthyReason::Snapshot) => return None,
+        Some(Distrust::InDoubt) => describe_obstacle(Obstacle::InDoubt),
+        Some(Distrust::InMinority) if !member.has_damaged_database => {
+            Diagnosis::new(Kind::InMinority, "differs", "is in the minority").remedy(COMPARE)
+        }
+        _ if member.is_damaged => Diagnosis::new(Kind::Damaged, "damaged", "has damaged data")
+            .remedy("keep it running, and follow its warning"),
+        _ => return None,
+    };
+    Some(diagnosis)
 }
 
-fn lack_of_space(member: &MemberReport) -> Option<Finding> {
+fn lack_of_space(member: &MemberReport) -> Option<Diagnosis> {
     let missing_mib = member
         .details
         .as_ref()?
         .missing_disk_bytes?
         .div_ceil(1 << 20);
     let predicate = "lacks disk space for a snapshot";
-    let finding = Finding::new(Kind::NeedsDiskSpace, "needs disk space", predicate);
-    Some(finding.remedy(format!("free {missing_mib} MiB or more on its disk")))
+    let diagnosis = Diagnosis::new(Kind::NeedsDiskSpace, "needs disk space", predicate);
+    Some(diagnosis.remedy(format!("free {missing_mib} MiB or more on its disk")))
 }
 
 /// Returns why a member that answers is not healthy.
-fn not_serving(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Finding> {
+fn not_serving(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Diagnosis> {
     let reason = member.unhealthy.as_ref()?;
     if let Some(obstacle) = evidence.obstacle {
         return Some(describe_obstacle(obstacle));
@@ -256,19 +250,19 @@ fn not_serving(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Finding
         && idle_for >= MAX_IDLE_TIME
     {
         let time = rounded(idle_for);
-        let finding = Finding::new(
+        let diagnosis = Diagnosis::new(
             Kind::NoProgress,
             format!("no progress for {time}"),
             format!("is connected, but has received nothing of what it lacks for {time}"),
         );
         return Some(
-            finding
+            diagnosis
                 .remedy("check its log and its disk, and whether the network drops large packets"),
         );
     }
 
     if *reason != UnhealthyReason::Snapshot {
-        return Some(Finding::new(
+        return Some(Diagnosis::new(
             Kind::CatchingUp,
             "catching up",
             "is catching up",
@@ -284,24 +278,24 @@ fn not_serving(member: &MemberReport, evidence: &Evidence<'_>) -> Option<Finding
         }
         _ => "receiving a snapshot".to_owned(),
     };
-    Some(Finding::new(
+    Some(Diagnosis::new(
         Kind::Snapshot,
         label,
         "is receiving a snapshot",
     ))
 }
 
-fn describe_obstacle(obstacle: Obstacle) -> Finding {
+fn describe_obstacle(obstacle: Obstacle) -> Diagnosis {
     match obstacle {
         Obstacle::DatabaseLocked => {
             let predicate = "applies no commands, because it cannot begin a transaction";
-            Finding::new(Kind::Stuck, "database locked", predicate)
+            Diagnosis::new(Kind::Stuck, "database locked", predicate)
                 .remedy("end the transaction of the program that has locked its database")
         }
         Obstacle::Blocked {
             index: Some(index),
             duration,
-        } => Finding::new(
+        } => Diagnosis::new(
             Kind::Stuck,
             format!("stuck at entry {index}"),
             format!("has been applying entry {index} for {}", rounded(duration)),
@@ -312,33 +306,33 @@ fn describe_obstacle(obstacle: Obstacle) -> Finding {
             duration,
         } => {
             let time = rounded(duration);
-            Finding::new(
+            Diagnosis::new(
                 Kind::Stuck,
                 format!("stuck for {time}"),
                 format!("has applied nothing for {time}, because its state machine is blocked"),
             )
             .remedy("look for a slow read or snapshot, and check its disk")
         }
-        Obstacle::Restoring { duration } => Finding::new(
+        Obstacle::Restoring { duration } => Diagnosis::new(
             Kind::Snapshot,
             "restoring a snapshot",
             format!("has been restoring a snapshot for {}", rounded(duration)),
         ),
         Obstacle::DiskStuck { duration } => {
             let time = rounded(duration);
-            Finding::new(
+            Diagnosis::new(
                 Kind::NoProgress,
                 format!("disk stuck for {time}"),
                 format!("has been waiting for a write to its disk for {time}"),
             )
             .remedy("check that disk")
         }
-        Obstacle::Converting => Finding::new(
+        Obstacle::Converting => Diagnosis::new(
             Kind::Converting,
             "adding checksums",
             "is adding checksums to its database, and serves again afterwards",
         ),
-        Obstacle::InDoubt => Finding::new(
+        Obstacle::InDoubt => Diagnosis::new(
             Kind::InDoubt,
             "state in doubt",
             "could not read a part of the log, and serves when a comparison has confirmed its state",
@@ -347,7 +341,7 @@ fn describe_obstacle(obstacle: Obstacle) -> Finding {
     }
 }
 
-fn healthy(member: &MemberReport, evidence: &Evidence<'_>) -> Finding {
+fn healthy(member: &MemberReport, evidence: &Evidence<'_>) -> Diagnosis {
     // Only a leader can tell whether a member keeps up.
     let state = if evidence.has_leader {
         "healthy"
@@ -361,12 +355,12 @@ fn healthy(member: &MemberReport, evidence: &Evidence<'_>) -> Finding {
     };
 
     match lack_of_space(member) {
-        Some(finding) => Finding {
+        Some(diagnosis) => Diagnosis {
             kind: Kind::Healthy,
             label,
-            ..finding
+            ..diagnosis
         },
-        None => Finding::new(Kind::Healthy, label, format!("is {state}")),
+        None => Diagnosis::new(Kind::Healthy, label, format!("is {state}")),
     }
 }
 

@@ -295,10 +295,10 @@ impl<P: Ports> Group<P> {
     }
 
     pub(crate) fn record_snapshot_installed(&mut self, from: NodeId) {
-        let cause = if self.view.serving.is_unconfirmed() {
-            format!("the state of node {from} replaces the outvoted one")
-        } else {
+        let cause = if self.view.integrity.gives_snapshots() {
             format!("node {from} no longer had the missing entries")
+        } else {
+            format!("the state of node {from} replaces the outvoted one")
         };
         let began = self.reporter.snapshot_progress.began();
         self.record(SnapshotInstalled, self.view.id, &cause, began);

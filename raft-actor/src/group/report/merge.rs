@@ -149,7 +149,7 @@ impl<P: Ports> Group<P> {
         // Between nodes, these reasons travel as `Behind`, which every release can decode.
         let unhealthy = view.unhealthy.map(|reason| match reason {
             reason if reason.missing_entries().is_none() => reason,
-            _ if self.is_outvoted(id) => UnhealthyReason::Outvoted,
+            _ if self.is_outvoted_or_halted(id) => UnhealthyReason::Outvoted,
             _ if is_too_old => UnhealthyReason::ProgramTooOld,
             _ if self.is_in_minority(id) => UnhealthyReason::Outvoted,
             reason => reason,
@@ -179,7 +179,7 @@ impl<P: Ports> Group<P> {
             unhealthy,
             is_damaged,
             has_damaged_database: self.has_damaged_database(id),
-            is_outvoted: self.is_outvoted(id),
+            is_outvoted: self.is_outvoted_or_halted(id),
             is_in_minority: self.is_in_minority(id),
             is_outnumbered,
             is_too_old,

@@ -113,9 +113,9 @@ impl<P: Ports> Group<P> {
     /// Updates whether this node can serve, and sends status reports to the peers when necessary. Called on every tick.
     pub(crate) fn report_status(&mut self) {
         let now = self.view.now.instant;
-        let progress = self.ports.applied();
+        self.view.set_progress(self.ports.applied());
         let activity = self.memory.applier_activity();
-        self.view.serving.watch_applier(progress, activity, now);
+        self.view.serving.watch_applier(activity, now);
         self.view.update_required_index();
 
         self.leader_handover.stalls.update(&self.view);
@@ -227,7 +227,7 @@ impl<P: Ports> Group<P> {
             }
         };
 
-        let has_withdrawn = view.serving.may_be_wrong() || view.serving.is_converting;
+        let has_withdrawn = !view.integrity.serves() || view.serving.is_converting;
         let index = if has_withdrawn {
             LogIndex::ZERO
         } else if view.applier_blocked_for().is_some() {

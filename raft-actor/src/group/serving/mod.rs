@@ -226,10 +226,6 @@ impl Standstill {
 #[derive(Default)]
 pub(crate) struct Serving {
     pub(crate) progress: ApplyProgress,
-    /// Whether this node's state is [outvoted](crate::group::compare), or can apply nothing more.
-    pub(crate) is_outvoted: bool,
-    /// Whether a majority has another state. Unlike an outvoted node, this node still takes and accepts snapshots.
-    pub(crate) is_in_minority: bool,
     /// Whether it is this node's turn to [convert](crate::group::conversion) its database.
     pub(crate) is_converting: bool,
     /// The last entry that was in the log when this process started and has not been truncated since.
@@ -267,18 +263,9 @@ impl Serving {
         }
     }
 
-    pub(crate) fn is_unconfirmed(&self) -> bool {
-        self.is_outvoted || self.progress.has_new_doubt
-    }
-
-    pub(crate) fn may_be_wrong(&self) -> bool {
-        self.is_unconfirmed() || self.is_in_minority
-    }
-
-    /// Records the applier's progress, and how often it has been active. Called on every tick.
-    fn watch_applier(&mut self, progress: ApplyProgress, activity: u64, now: Instant) {
-        self.progress = progress;
-        self.not_applying.update(progress.index.0, now);
+    /// Records how often the applier has been active. Called on every tick.
+    fn watch_applier(&mut self, activity: u64, now: Instant) {
+        self.not_applying.update(self.progress.index.0, now);
         self.blocked.update(activity, now);
     }
 
@@ -303,6 +290,11 @@ impl<L> Peer<L> {
 }
 
 impl<L> GroupView<L> {
+    pub(crate) fn set_progress(&mut self, progress: ApplyProgress) {
+        self.serving.progress = progress;
+        self.integrity.set_new_doubt(progress.has_new_doubt);
+    }
+
     /// How far a node may be behind, and for how long its applier may be blocked, if the node is to count as ready.
     pub(crate) fn max_lag(&self) -> Duration {
         DEFAULT_MAX_LAG.max(2 * self.offline_timeout())
@@ -452,7 +444,7 @@ impl<L> GroupView<L> {
             return Some(NotReady::NoLeader);
         };
 
-        if self.serving.may_be_wrong() {
+        if !self.integrity.serves() {
             Some(NotReady::Outvoted)
         } else if self.serving.is_converting {
             Some(NotReady::Converting)

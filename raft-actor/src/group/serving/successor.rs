@@ -140,7 +140,7 @@ impl<P: Ports> Group<P> {
 
         if self.is_damaged()
             || self.snapshots.has_failed(view.now.instant)
-            || self.comparer.own.is_in_minority
+            || view.integrity.is_in_minority()
             || view.has_wrong_clock(view.id)
         {
             unfit.push(view.id);

@@ -149,7 +149,7 @@ fn pass(view: &mut View, ms: u64, is_blocked: bool, mut each: impl FnMut(&mut Vi
         each(view);
         let serving = &mut view.serving;
         let activity = serving.blocked.last_check.map_or(0, |it| it.0) + u64::from(!is_blocked);
-        serving.watch_applier(serving.progress, activity, view.now.instant);
+        serving.watch_applier(activity, view.now.instant);
         view.update_required_index();
     }
 }

@@ -55,7 +55,7 @@ impl<P: Ports> Group<P> {
         // An outvoted state may be wrong, and a program that waits for an upgrade may not have restored the state.
         let applied = self.ports.applied();
         let has_usable_state =
-            !applied.is_waiting_for_upgrade && !self.view.serving.is_unconfirmed();
+            !applied.is_waiting_for_upgrade && self.view.integrity.gives_snapshots();
         if !has_usable_state || !self.snapshots.may_try(kind, self.view.now.instant) {
             return;
         }
@@ -84,12 +84,13 @@ impl<P: Ports> Group<P> {
     fn snapshot_needs(&self, is_full_snapshot_in_use: bool) -> SnapshotNeeds {
         let now = self.view.now.instant;
         let may_try_full = self.snapshots.may_try(SnapshotKind::Full, now);
+        let is_check_due = self.snapshots.is_on_disk && self.view.integrity.needs_database_check();
 
         SnapshotNeeds {
             are_checkpoints_paused: is_full_snapshot_in_use && self.snapshots.is_on_disk,
             is_follower_waiting: self.healing.is_follower_waiting(now) && may_try_full,
-            must_check_database: self.healing.database.stops_checkpoints()
-                || (self.needs_database_check() && may_try_full),
+            must_check_database: self.has_damage_beyond_an_index()
+                || (is_check_due && may_try_full),
             is_operator_waiting: self.snapshots.shorten_target().is_some(),
         }
     }

@@ -322,7 +322,7 @@ impl<P: Ports> Group<P> {
         let schedule = &mut self.snapshots;
         let error = if self.view.life.running().is_none() {
             not_running_error(&self.view.life)
-        } else if progress.is_waiting_for_upgrade || self.view.serving.is_unconfirmed() {
+        } else if progress.is_waiting_for_upgrade || !self.view.integrity.gives_snapshots() {
             SnapshotError::Write(STALLED.into())
         } else if !matches!(schedule.stage, SnapshotStage::Idle)
             && schedule.kind == SnapshotKind::Full

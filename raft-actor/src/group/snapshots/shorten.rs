@@ -107,7 +107,7 @@ impl<P: Ports> Group<P> {
         if !self.view.has_machine {
             return Err(ShortenLogError::NoStateMachine);
         }
-        if self.is_state_disputed() {
+        if self.view.integrity.is_disputed() {
             return Err(ShortenLogError::ReplicasDiffer);
         }
 

@@ -62,7 +62,7 @@ impl<P: Ports> Group<P> {
         let now = self.view.now.instant;
         let file = self.healing.file_to_send(message.snapshot.last, now);
 
-        let may_send = file.is_some() && !self.view.serving.is_unconfirmed();
+        let may_send = file.is_some() && self.view.integrity.gives_snapshots();
         let address = match self.view.peers.get(&to) {
             Some(peer) if may_send => Some(peer.link.address()),
             _ => None,
@@ -119,7 +119,7 @@ impl<P: Ports> Group<P> {
         // A leader sends a damaged database if no node that is up to date is intact. This node's older state may be.
         let may_be_better =
             self.has_damaged_database(arrived.from) && self.ports.applied().index > LogIndex::ZERO;
-        if (self.is_state_disputed() || may_be_better) && self.accepts_snapshot(&arrived) {
+        if (self.view.integrity.is_disputed() || may_be_better) && self.accepts_snapshot(&arrived) {
             self.prepare_for_snapshot(arrived, reply);
         } else {
             self.install_snapshot(arrived, reply);

@@ -22,6 +22,7 @@ use crate::group::space::SpaceMonitor;
 use crate::group::view::departure::PeerExitDetector;
 use crate::group::view::log_clock::LogClock;
 use crate::group::view::members::KnownMembers;
+use crate::shared::integrity::Integrity;
 use crate::shared::link::Link;
 use crate::{Config, NodeFailure};
 
@@ -54,6 +55,7 @@ pub(crate) struct GroupView<L> {
     pub(crate) leader_since: Option<Instant>,
     pub(crate) log_clock: LogClock,
     pub(crate) serving: Serving,
+    pub(crate) integrity: Integrity,
     /// Whether this process has ever known a leader.
     pub(crate) has_known_leader: bool,
     /// Whether the first log entry, which contains the cluster id, is being read from disk.

@@ -49,6 +49,7 @@ pub(crate) fn follower_view(id: NodeId) -> View {
         leader_since: None,
         log_clock: LogClock::recover(&*log, &ApplyProgress::default(), LogIndex::ZERO).unwrap(),
         serving: Serving::default(),
+        integrity: Integrity::default(),
         has_known_leader: false,
         is_reading_first_entry: false,
         has_machine: false,

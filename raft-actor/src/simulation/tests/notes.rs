@@ -3,7 +3,15 @@
 use raft_core::{InstallSnapshot, SnapshotMeta};
 
 use super::*;
-use crate::group::notes::StoredNotes;
+use crate::shared::integrity::Integrity;
+
+impl Group<SimPorts> {
+    /// Changes one note, as another release or a tool may have done.
+    pub(crate) fn set_note(&mut self, key: &str, index: Option<LogIndex>) {
+        self.view.integrity.set_note(key, index);
+        self.publish_notes(self.view.integrity.notes());
+    }
+}
 
 impl Node {
     /// Replaces the notes in the group and in the applier, and the applier's own findings.
@@ -13,19 +21,18 @@ impl Node {
         is_halted: bool,
         has_new_doubt: bool,
     ) {
-        self.group.notes = StoredNotes(notes.clone());
+        let mut integrity = Integrity::of(notes);
+        self.group.view.integrity = integrity.clone();
 
-        let mut replica = self.applier.replica_mut();
-        replica.notes = self.group.notes.summary();
-        replica.is_halted = is_halted;
-        replica.outcomes.has_new_doubt = has_new_doubt;
-        drop(replica);
+        integrity.set_halted(is_halted);
+        integrity.set_new_doubt(has_new_doubt);
+        self.applier.replica_mut().integrity = integrity;
 
         self.set_progress(|progress| {
             progress.is_halted = is_halted;
             progress.has_new_doubt = has_new_doubt;
         });
-        self.group.view.serving.progress = self.group.ports.applied();
+        self.group.view.set_progress(self.group.ports.applied());
         self.group.update_own_status();
 
         self.group.ports.applier_inbox.clear();
@@ -48,22 +55,29 @@ impl Node {
     /// Returns the applier's conclusions, each with its question.
     pub(crate) fn applier_answers(&self) -> Vec<(&'static str, String)> {
         let replica = self.applier.replica();
-        let notes = replica.notes;
+        let integrity = &replica.integrity;
+        let applied = replica.last_applied().index;
         let answers = [
-            ("applier delivers", !replica.progress().is_outvoted),
+            ("applier delivers", !replica.progress().may_be_wrong),
             ("applier answers reads", replica.has_current_state()),
             ("applier captures its state", replica.has_usable_state()),
-            ("applier halts after a failure", replica.is_outvoted()),
-            ("applier prepares a rebuild", replica.is_before_rebuild()),
             (
-                "applier compares responses",
-                !notes.is_rebuilding && !replica.is_halted,
+                "applier halts after a failure",
+                integrity.is_outvoted_or_halted(),
             ),
-            ("applier votes", !notes.is_copy && !replica.is_unconfirmed()),
-            ("applier forgets its outcomes", notes.has_disputed_responses),
+            (
+                "applier prepares a rebuild",
+                integrity.is_before_rebuild(applied),
+            ),
+            ("applier compares responses", integrity.compares_responses()),
+            ("applier votes", integrity.votes_with_responses()),
+            (
+                "applier forgets its outcomes",
+                integrity.has_disputed_responses(),
+            ),
             (
                 "applier splits its batches",
-                notes.failed_batch > LogIndex::ZERO,
+                integrity.applies_alone(applied.next()),
             ),
         ];
         answers

@@ -162,7 +162,10 @@ fn a_difference_that_is_found_meanwhile_ends_the_request() {
     let _runtime = enter_runtime();
     for (mut single, indexes) in both_kinds() {
         let answer = single.ask_to_shorten(ShortenLog::through(indexes[4]));
-        single.node.group.note_difference(indexes[4]);
+        single
+            .node
+            .group
+            .set_note(raft_storage::notes::TIE, Some(indexes[4]));
         assert_eq!(
             single.wait_for(answer),
             Err(ShortenLogError::ReplicasDiffer)

@@ -19,6 +19,7 @@ use super::*;
 use crate::machine::disk::damage::Damage;
 use crate::machine::stack::DropOnLargeStack;
 use crate::metrics::Registry;
+use crate::shared::integrity::Finding;
 use crate::simulation::Output;
 
 /// The indexes that each note can have. They are below, equal to and above those with which the note is compared.
@@ -174,7 +175,7 @@ impl Fixture {
                 "unfit to lead",
                 group.unfit_to_lead().contains(&own).to_string(),
             ),
-            ("disputed", group.is_state_disputed().to_string()),
+            ("disputed", group.view.integrity.is_disputed().to_string()),
             (
                 "accepts a snapshot",
                 group.snapshot_refusal().is_none().to_string(),
@@ -182,7 +183,7 @@ impl Fixture {
             ("wants a snapshot", format!("{:?}", group.wanted_snapshot())),
             (
                 "checks its database",
-                group.needs_database_check().to_string(),
+                group.view.integrity.needs_database_check().to_string(),
             ),
         ]);
         answers
@@ -238,7 +239,7 @@ const SCENARIOS: &[Scenario] = &[
     ("equal", |it| it.conclude(MARKER, [1, 1, 1])),
     ("equal to one voter", |it| it.conclude(MARKER, [1, 1, 0])),
     ("equal to all that serve", |it| {
-        status(&mut it.node, it.ids[2]).is_outvoted = true;
+        status(&mut it.node, it.ids[2]).is_outvoted_or_halted = true;
         it.conclude(MARKER, [1, 1, 0]);
     }),
     ("compared with nobody", |it| it.conclude(MARKER, [1, 0, 0])),
@@ -280,9 +281,11 @@ const SCENARIOS: &[Scenario] = &[
         it.node.group().resolve_doubt();
     }),
     ("batch failed", |it| {
-        it.node.group().note_failed_batch(MARKER)
+        it.node.group().record_finding(Finding::BatchFailed(MARKER));
     }),
-    ("batch applied", |it| it.node.group().clear_failed_batch()),
+    ("batch applied", |it| {
+        it.node.group().record_finding(Finding::Applied(APPLIED));
+    }),
     ("database damaged", |it| {
         it.node.group().on_database_damaged(Damage::Page)
     }),

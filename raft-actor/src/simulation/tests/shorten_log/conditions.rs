@@ -118,7 +118,10 @@ fn a_refused_request_is_answered_at_once_and_a_dry_run_has_the_same_answer() {
             ShortenLogError::NoStateMachine,
         ),
         (
-            |node| node.group.note_difference(LogIndex(1)),
+            |node| {
+                node.group
+                    .set_note(raft_storage::notes::TIE, Some(LogIndex(1)))
+            },
             ShortenLogError::ReplicasDiffer,
         ),
         (
