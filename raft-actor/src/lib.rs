@@ -210,7 +210,7 @@ pub mod members {
     pub use crate::api::dry_run::{BeginDryRun, DryRun};
     pub use crate::api::handle::{Leadership, TaskResult};
     pub use crate::api::upgrade::ReleaseUpgrade;
-    pub use crate::group::formation::ClusterFormation;
+    pub use crate::group::membership::formation::ClusterFormation;
     pub use crate::message::change::{
         ChangeMembership, GetMembers, Invite, Leave, MembershipChanged, TransferLeadership,
     };

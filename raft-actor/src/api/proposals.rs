@@ -11,7 +11,7 @@ use actix::prelude::*;
 use raft_core::NodeId;
 use tokio::sync::oneshot;
 
-use crate::group::proposals::queue::{ProposalsQueued, QueuedReply};
+use crate::group::commands::proposals::queue::{ProposalsQueued, QueuedReply};
 use crate::message::OnBusy;
 use crate::message::reply::{Caller, DeferredReply, Observer};
 use crate::messages::ProposeBatch;

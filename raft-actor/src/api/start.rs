@@ -8,7 +8,7 @@ use crate::api::handle::HandleSystem;
 use crate::api::proposals::FailureLog;
 use crate::api::subscriptions::SubscribeLog;
 use crate::api::watchers::StatusWatchers;
-use crate::group::reads::ReadLimiter;
+use crate::group::commands::reads::ReadLimiter;
 use crate::machine::Machine;
 use crate::node::attempt::StartAttempt;
 use crate::node::spawn::{PreparedNode, prepare_as_configured, prepare_blocking};

@@ -146,7 +146,7 @@ pub(crate) struct Applier<P: ApplierPorts> {
     outcomes_saved_at: Instant,
     /// The last applied entry, and when the applier first noticed that entry or last repeated its digest.
     pub(super) idle_since: (LogIndex, Instant),
-    /// Whether the current batch has reached a [marker](crate::group::compare), and therefore ends.
+    /// Whether the current batch has reached a [marker](crate::group::integrity::compare), and therefore ends.
     is_at_marker: bool,
     /// The last entry of the state that this process has set aside most recently.
     pub(super) set_aside_at: Option<LogIndex>,

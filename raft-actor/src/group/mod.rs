@@ -15,63 +15,41 @@
 //!   a peer, or from a peer that has lost acknowledged entries, never reach it (`disk_loss`).
 //! - Everything that is logged while an event is handled is in the tracing span of the node.
 
+pub(crate) mod commands;
 pub(crate) mod event_loop;
-pub(crate) mod view;
-
-// Each of the following modules is one feature of the group.
-pub(crate) mod compare;
-mod connections;
-pub(crate) mod conversion;
-pub(crate) mod damage;
-pub(crate) mod disk_loss;
-pub(crate) mod formation;
-mod health;
-pub(crate) mod labels;
-pub(crate) mod leaderless;
+pub(crate) mod integrity;
 pub(crate) mod membership;
-mod mismatch;
-mod notes;
-pub(crate) mod observer;
-mod obstacle;
-pub(crate) mod only_voter;
-mod pace;
-pub(crate) mod proposals;
-pub(crate) mod reads;
-pub(crate) mod refused;
-pub(crate) mod report;
 pub(crate) mod serving;
 pub(crate) mod snapshots;
-pub(crate) mod space;
-pub(crate) mod time_of_day;
-pub(crate) mod timer;
-pub(crate) mod upgrade;
+pub(crate) mod status;
+pub(crate) mod view;
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::NodeFailure;
-use crate::group::damage::Healing;
-use crate::group::disk_loss::DiskLossCheck;
-use crate::group::event_loop::clock::TickClock;
+use crate::group::commands::proposals::queue::ProposalQueue;
+use crate::group::commands::proposals::router::ProposalRouter;
+use crate::group::commands::reads::PendingReads;
+use crate::group::commands::timer::TimerState;
+use crate::group::commands::upgrade::UpgradeState;
 use crate::group::event_loop::lifecycle::StopWaiters;
-use crate::group::event_loop::ports::Ports;
 use crate::group::event_loop::turn::PendingOutput;
+use crate::group::integrity::damage::Healing;
 use crate::group::membership::changes::Changes;
+use crate::group::membership::disk_loss::DiskLossCheck;
 use crate::group::membership::joining::{Admissions, Invitations, MemberSearch};
 use crate::group::membership::leaving::LeaveState;
 use crate::group::membership::requests::PendingRequests;
-use crate::group::observer::StatusPublisher;
-use crate::group::proposals::queue::ProposalQueue;
-use crate::group::proposals::router::ProposalRouter;
-use crate::group::reads::PendingReads;
-use crate::group::refused::RefusalTracker;
-use crate::group::report::exchange::Reporter;
 use crate::group::serving::handover::HandoverState;
 use crate::group::snapshots::SnapshotSchedule;
 use crate::group::snapshots::incoming::IncomingSnapshots;
-use crate::group::timer::TimerState;
-use crate::group::upgrade::UpgradeState;
+use crate::group::status::observer::StatusPublisher;
+use crate::group::status::report::exchange::Reporter;
 use crate::group::view::GroupView;
+use crate::group::view::ports::Ports;
+use crate::group::view::refused::RefusalTracker;
+use crate::group::view::tick_clock::TickClock;
 use crate::shared::memory::SharedMemory;
 
 /// One member of a Raft group. See the [module documentation](self).
@@ -101,16 +79,16 @@ pub(crate) struct Group<P: Ports> {
     /// The state of incoming snapshot transfers, which is shared with the threads that receive them.
     pub(crate) incoming_snapshots: Arc<IncomingSnapshots>,
     pub(crate) healing: Healing,
-    pub(crate) comparer: crate::group::compare::Comparer,
-    pub(crate) conversion: conversion::Conversion,
-    pub(crate) pace: pace::PaceControl,
+    pub(crate) comparer: crate::group::integrity::compare::Comparer,
+    pub(crate) conversion: integrity::conversion::Conversion,
+    pub(crate) pace: snapshots::pace::PaceControl,
     pub(crate) version_upgrade: UpgradeState,
     pub(crate) timer: TimerState,
-    pub(crate) system_clock: time_of_day::ClockState,
+    pub(crate) system_clock: commands::entries::ClockState,
     pub(crate) leader_handover: HandoverState,
     pub(crate) slow_disk: crate::group::serving::slow_disk::SlowDisk,
     pub(crate) disk_loss_check: DiskLossCheck,
-    pub(crate) health: health::HealthMonitor,
+    pub(crate) health: status::health::HealthMonitor,
     pub(crate) observer: StatusPublisher,
     pub(crate) reporter: Reporter,
     pub(crate) refusals: RefusalTracker,

@@ -1,4 +1,4 @@
-//! Fingerprints: hashes of a whole state, with which replicas are [compared](crate::group::compare).
+//! Fingerprints: hashes of a whole state, with which replicas are [compared](crate::group::integrity::compare).
 //!
 //! Invariants:
 //! - A fingerprint does not depend on the order of its rows.

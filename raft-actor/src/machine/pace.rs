@@ -1,4 +1,4 @@
-//! Makes a comparison follow the pace that the node has [chosen](crate::group::pace) for its background work.
+//! Makes a comparison follow the pace that the node has [chosen](crate::group::snapshots::pace) for its background work.
 //!
 //! Invariant: running work follows a new pace after at most [`STEP_BYTES`] and one pause.
 

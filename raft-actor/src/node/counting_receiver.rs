@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raft_core::NodeId;
 use raft_net::{ChunkSink, SnapshotOffer, SnapshotReceiver};
 
-use crate::group::report::progress::{SnapshotProgress, Transfer};
+use crate::group::snapshots::progress::{SnapshotProgress, Transfer};
 
 /// Passes snapshots on to a receiver, and records their progress.
 pub(crate) struct CountingReceiver(

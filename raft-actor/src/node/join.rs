@@ -22,10 +22,10 @@ use self::request::{JoinAttempt, JoinListener, answer_inquiry};
 use crate::config::step::Step;
 use crate::error::join::ANSWER_ABOUT_TO_LEAD;
 use crate::errors::JoinError;
-use crate::group::membership::joining::message::{
+use crate::group::membership::only_voter::CLUSTER_DETECTION_WAIT;
+use crate::group::view::messages::inquiry::{
     InquiryAnswer, InquiryRequest, JoinRequest, MAX_ADDRESSES, Welcome,
 };
-use crate::group::only_voter::CLUSTER_DETECTION_WAIT;
 use crate::machine::Machine;
 use crate::node::attempt::ResourceGuard;
 use crate::node::spawn::PreparedNode;

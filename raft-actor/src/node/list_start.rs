@@ -18,12 +18,12 @@ use super::join::request::{JoinAttempt, JoinListener, NextStep, RETRY_PAUSE, ans
 use super::join::{check_separators, prepare_node, record_admission};
 use super::spawn::PreparedNode;
 use crate::errors::JoinError;
-use crate::group::membership::joining::intent::Intent;
 use crate::group::membership::joining::list_start::{
     ListStart, StartDecision, WAIT_FOR_FIRST_NODE, WAIT_FOR_RECORD,
 };
-use crate::group::membership::joining::message::{InquiryAnswer, InquiryRequest, MAX_ADDRESSES};
-use crate::group::only_voter::CLUSTER_DETECTION_WAIT;
+use crate::group::membership::only_voter::CLUSTER_DETECTION_WAIT;
+use crate::group::view::messages::inquiry::{InquiryAnswer, InquiryRequest, MAX_ADDRESSES};
+use crate::group::view::messages::intent::Intent;
 use crate::machine::Machine;
 use crate::{Config, StartError};
 

@@ -5,7 +5,7 @@
 //! - Each handler turns a message into an [`Event`], and never waits.
 //! - A flood of requests does not delay the timers. The mailbox contains only reads, whose number is limited, and
 //!   messages from the node's own components, each of which has only a few in flight. Proposals wait in the
-//!   [`ProposalQueue`](crate::group::proposals::queue::ProposalQueue).
+//!   [`ProposalQueue`](crate::group::commands::proposals::queue::ProposalQueue).
 
 mod actors;
 pub(crate) mod attempt;
@@ -33,11 +33,11 @@ use raft_net::{Inbound, Inquiry, PeerEvent, SnapshotArrived, SnapshotSent};
 
 use crate::comparison::{Compare, CompareError, Comparison};
 use crate::errors::{NodeEnded, ShortenLogError, SnapshotError};
+use crate::group::commands::proposals::queue::ProposalsQueued;
 use crate::group::event_loop::event::Event;
-use crate::group::membership::leader_request::LeaderRequest;
+use crate::group::event_loop::leader_request::LeaderRequest;
 use crate::group::membership::leaving::LeaveResult;
-use crate::group::proposals::queue::ProposalsQueued;
-use crate::group::report::exchange::ReportCaller;
+use crate::group::status::report::exchange::ReportCaller;
 use crate::group::view::Now;
 use crate::group::{Group, StopResult};
 use crate::members::{AllowUpgrade, GetVersions, Invite, Leave};
@@ -55,7 +55,7 @@ use crate::{ClusterReport, MembershipError, Shutdown, WaitForEnd};
 /// The actor that runs a [`Group`]. See the [module documentation](self).
 pub(crate) struct Node {
     pub(crate) group: Group<Shell>,
-    /// The timer that implements [`Ports::set_batch_timer`](crate::group::event_loop::ports::Ports::set_batch_timer).
+    /// The timer that implements [`Ports::set_batch_timer`](crate::group::view::ports::Ports::set_batch_timer).
     pub(crate) timer: Option<SpawnHandle>,
 }
 

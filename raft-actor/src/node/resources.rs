@@ -12,7 +12,7 @@ use raft_storage::{FolderSpace, LogReader, Snapshots as _, folder_bytes};
 use super::shell::Shell;
 use crate::delivery::compare::set_aside;
 use crate::group::event_loop::event::Event;
-use crate::group::space::SpaceMonitor;
+use crate::group::snapshots::space::SpaceMonitor;
 use crate::ledger::timestamp_ms;
 use crate::monitoring::{HealthWarning, NodeResources};
 use crate::shared::memory::SharedMemory;
@@ -62,7 +62,7 @@ fn first_time_ms(log: &dyn LogReader, first: LogIndex) -> Option<u64> {
 }
 
 impl Shell {
-    /// Carries out [`Task::MeasureResources`](crate::group::event_loop::ports::Task::MeasureResources).
+    /// Carries out [`Task::MeasureResources`](crate::group::view::ports::Task::MeasureResources).
     pub(crate) fn measure_resources(
         &self,
         folder: Option<PathBuf>,

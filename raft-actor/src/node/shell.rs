@@ -19,10 +19,9 @@ use tokio::time::{timeout, timeout_at};
 
 use crate::error::storage::is_unreadable;
 use crate::group::event_loop::event::Event;
-use crate::group::event_loop::ports::{Ports, Task, ToDelivery, WakeReason, WriteResults};
-use crate::group::membership::joining::{
-    InquiryAnswer, InquiryRequest, Invitation, JoinRequest, Reachability,
-};
+use crate::group::membership::joining::{Invitation, Reachability};
+use crate::group::view::messages::inquiry::{InquiryAnswer, InquiryRequest, JoinRequest};
+use crate::group::view::ports::{Ports, Task, ToDelivery, WakeReason, WriteResults};
 use crate::ledger::ApplyProgress;
 use crate::machine::call_catching_panic;
 use crate::machine::snapshot_file::{CapturedState, OutgoingSnapshot};
@@ -31,8 +30,7 @@ use crate::node::join::{LOOKUP_TIMEOUT, ask_for_nodes, resolve_addresses};
 use crate::node::parts::Components;
 use crate::node::watched_store::WatchedStore;
 use crate::node::write_report::WriteReport;
-use crate::shared::link::send_frame;
-use crate::shared::link::{SendFailure, Urgency};
+use crate::shared::link::{SendFailure, Urgency, send_frame};
 use crate::shared::proposal::OwnSessionReply;
 
 /// How long a leader tries to reach a node that wants to join, after the lookup of its name.

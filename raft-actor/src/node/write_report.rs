@@ -22,8 +22,7 @@ use raft_core::{DurableMessage, NodeId};
 use raft_net::{Frame, FrameEncoder, Limits};
 use raft_storage::{DurableWrites, WriteListener, WriteResult};
 
-use crate::group::event_loop::ports::WriteResults;
-
+use crate::group::view::ports::WriteResults;
 use crate::node::parts::PeerSenders;
 
 /// The handle through which the node reads the results that the log writer thread reports.

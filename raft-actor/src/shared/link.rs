@@ -2,7 +2,7 @@
 
 use raft_net::{Frame, FrameEncoder, PeerSender, PeerStats, SendError};
 
-/// A connection to a peer; see [`Ports::Link`](crate::group::event_loop::ports::Ports::Link).
+/// A connection to a peer; see [`Ports::Link`](crate::group::view::ports::Ports::Link).
 pub(crate) trait Link: Clone {
     /// The address at which the peer is connected, or was dialled last. Empty before the first attempt.
     fn address(&self) -> String;

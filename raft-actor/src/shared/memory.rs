@@ -53,7 +53,7 @@ pub(crate) struct SharedMemory {
     pub(crate) stop_failures: StopFailures,
     /// Whether this node is the only member, and most of the listed nodes belong to another cluster.
     is_outnumbered: AtomicBool,
-    /// Whether the database lacks checksums, and its [conversion](crate::group::conversion) could begin.
+    /// Whether the database lacks checksums, and its [conversion](crate::group::integrity::conversion) could begin.
     wants_conversion: AtomicBool,
     pub(crate) comparison_pace: Pace,
     /// The limit for snapshots and backups together.

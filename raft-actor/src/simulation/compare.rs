@@ -1,4 +1,4 @@
-//! Lets the simulation request and observe [comparisons](crate::group::compare).
+//! Lets the simulation request and observe [comparisons](crate::group::integrity::compare).
 
 use std::time::Duration;
 

@@ -13,8 +13,9 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use super::Node;
 use crate::group::event_loop::event::Event;
+use crate::group::membership::joining::Reachability;
 use crate::group::membership::joining::list_start::{ListStart, StartDecision};
-use crate::group::membership::joining::{InquiryAnswer, InquiryRequest, JoinRequest, Reachability};
+use crate::group::view::messages::inquiry::{InquiryAnswer, InquiryRequest, JoinRequest};
 use crate::{Config, NodeFailure, StartError};
 
 /// A pending check in which the leader tests whether it can connect to a node that wants to join.

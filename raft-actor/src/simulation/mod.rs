@@ -30,6 +30,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use disk::SimDisk;
+use joining::Reach;
+use ports::{SharedQueues, SimApplierPorts, SimPorts};
 use raft_core::membership::Configuration;
 use raft_core::{ClusterId, LogId, LogIndex, NodeId};
 use raft_net::{
@@ -37,22 +40,24 @@ use raft_net::{
     SnapshotReceiver, SnapshotSent, TransferError,
 };
 use raft_storage::{LogReader, MemoryDisk, Snapshots};
+use subscribers::Subscribers;
 use tokio::sync::oneshot::{self, Receiver};
 
-use crate::delivery::Applier;
+use crate::delivery::{Applier, Replica, recover_replica};
 use crate::errors::SnapshotError;
 use crate::group::Group;
+use crate::group::commands::proposals::queue::ProposalQueue;
+use crate::group::commands::reads::ReadLimiter;
 use crate::group::event_loop::event::Event;
+use crate::group::event_loop::leader_request::LeaderRequest;
 use crate::group::event_loop::start::RecoveredGroup;
-use crate::group::membership::leader_request::LeaderRequest;
-use crate::group::observer::PublishedState;
-use crate::group::proposals::queue::ProposalQueue;
-use crate::group::reads::ReadLimiter;
 use crate::group::serving::LeaderState;
-use crate::group::view::Lifecycle;
-use crate::group::view::Now;
+use crate::group::status::observer::PublishedState;
 use crate::group::view::members::add_configured_addresses;
+use crate::group::view::{Lifecycle, Now};
+pub use crate::machine::disk::hook::{DiskHook, DiskTransaction, MachineCall};
 use crate::machine::snapshot_file::{self, SnapshotKind};
+pub use crate::machine::variants::Variants;
 use crate::members::{
     ChangeMembership, Leave, MembershipChanged, Role, TransferLeadership, VersionStatus,
 };
@@ -65,16 +70,7 @@ use crate::{
     BytesStateMachine, Committed, Config, MembershipError, NodeFailure, OpenSession, Propose,
     ProposeError, Read, ReadError, ReadValue, StartError, Term,
 };
-
-pub use crate::machine::disk::hook::{DiskHook, DiskTransaction, MachineCall};
-pub use crate::machine::variants::Variants;
 pub use subscribers::{Received, SubscriberKind};
-
-use crate::delivery::{Replica, recover_replica};
-use disk::SimDisk;
-use joining::Reach;
-use ports::{SharedQueues, SimApplierPorts, SimPorts};
-use subscribers::Subscribers;
 
 /// The maximum size of the committed entries that wait in memory, in bytes. Further entries are read from the log when
 /// they are applied. A real node's limit is at least a megabyte, which no simulation would reach.

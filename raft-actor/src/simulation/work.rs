@@ -8,9 +8,9 @@ use raft_storage::{DurableWrites, StorageError, WriteResult};
 
 use crate::NodeFailure;
 use crate::group::event_loop::event::Event;
-use crate::group::event_loop::ports::Task;
-use crate::group::membership::joining::InquiryRequest;
 use crate::group::view::Now;
+use crate::group::view::messages::inquiry::InquiryRequest;
+use crate::group::view::ports::Task;
 use crate::machine::snapshot_file::OutgoingSnapshot;
 use crate::simulation::{Node, Output, Reach, Transfer, Work};
 

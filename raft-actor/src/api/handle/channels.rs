@@ -17,10 +17,8 @@ use tokio::sync::{mpsc, oneshot};
 use super::batch_receiver::BatchReceiver;
 use super::{RETRY_PAUSE, Raft};
 use crate::api::unconfirmed::UnconfirmedCommands;
-use crate::group::proposals::queue::MAX_TIMEOUT;
-use crate::message::IdSource;
-use crate::message::OnBusy;
-use crate::message::Position;
+use crate::group::commands::proposals::queue::MAX_TIMEOUT;
+use crate::message::{IdSource, OnBusy, Position};
 use crate::{
     CommandOutcome, Committed, Delivered, LogIndex, Propose, ProposeError, RaftActor,
     SubscribeError, SubscriptionEnd, Update,

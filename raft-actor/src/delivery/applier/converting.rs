@@ -1,4 +1,4 @@
-//! The applier's part in [converting](crate::group::conversion) a database: it says whether a conversion can begin, and
+//! The applier's part in [converting](crate::group::integrity::conversion) a database: it says whether a conversion can begin, and
 //! carries it out between two batches.
 
 use std::sync::{Arc, Weak};

@@ -1,4 +1,4 @@
-//! What [comparisons](crate::group::compare) and rebuilds need from the state machine.
+//! What [comparisons](crate::group::integrity::compare) and rebuilds need from the state machine.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! The replica's part in [converting](crate::group::conversion) a database to pages with checksums.
+//! The replica's part in [converting](crate::group::integrity::conversion) a database to pages with checksums.
 
 use std::sync::Arc;
 

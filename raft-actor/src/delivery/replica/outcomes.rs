@@ -9,7 +9,7 @@
 //!   committed.
 //! - They are replaced only when the state has reached their end, and are erased while the node's responses are disputed.
 //! - Where no outcomes exist, a field or a command that cannot be read while the node catches up raises a *doubt*, which
-//!   the node then [resolves](crate::group::compare) with a comparison.
+//!   the node then [resolves](crate::group::integrity::compare) with a comparison.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

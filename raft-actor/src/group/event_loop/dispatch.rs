@@ -5,9 +5,9 @@ use raft_net::{Frame, Inbound};
 use raft_storage::StorageError;
 
 use super::event::Event;
-use super::ports::Ports;
 use crate::group::Group;
 use crate::group::view::Lifecycle;
+use crate::group::view::ports::Ports;
 use crate::shared::integrity::Finding;
 use crate::shared::message::FromDelivery;
 

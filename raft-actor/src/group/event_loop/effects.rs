@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use raft_core::{
-    AppendEntries, Commit, Effect, Envelope, Input, LogIndex, Message, NodeId, OpenMessage,
+    AppendEntries, Commit, Effect, Envelope, Input, LogId, LogIndex, Message, NodeId, OpenMessage,
     Persist, Role, StepDownReason, Term,
 };
 use raft_net::Frame;
@@ -17,15 +17,13 @@ use raft_storage::ReadEntries;
 
 use crate::NodeFailure;
 use crate::group::Group;
-use crate::group::event_loop::ports::{Ports, Task, ToDelivery, WakeReason};
 use crate::group::view::Lifecycle;
 use crate::group::view::log_clock::LogTime;
+use crate::group::view::ports::{Ports, Task, ToDelivery, WakeReason};
 use crate::ledger::{Request, SessionId};
 use crate::shared::link::Urgency;
-use crate::shared::message::DigestReport;
-use crate::shared::message::{Apply, PeerDigest};
+use crate::shared::message::{Apply, DigestReport, PeerDigest};
 use crate::shared::proposal::Proposed;
-use raft_core::LogId;
 
 impl<P: Ports> Group<P> {
     /// Passes an input to the protocol, and carries out the effects. Returns the protocol's answer if the input is a

@@ -10,14 +10,14 @@ use raft_net::{
 use raft_storage::{ReadEntries, StorageError};
 
 use crate::errors::SnapshotError;
-use crate::group::damage::CheckPosition;
-use crate::group::damage::DamagedPart;
-use crate::group::event_loop::ports::AfterMetadataWrite;
-use crate::group::membership::joining::{InquiryAnswer, Invitation, JoinRequest, Reachability};
+use crate::group::integrity::damage::{CheckPosition, DamagedPart};
+use crate::group::membership::joining::{Invitation, Reachability};
 use crate::group::membership::leaving::LeaveResult;
 use crate::group::membership::requests::{Op, Requester};
-use crate::group::report::exchange::ReportCaller;
 use crate::group::snapshots::shorten::ShortenReply;
+use crate::group::status::report::exchange::ReportCaller;
+use crate::group::view::messages::inquiry::{InquiryAnswer, JoinRequest};
+use crate::group::view::ports::AfterMetadataWrite;
 use crate::machine::disk::damage::StateError;
 use crate::machine::snapshot_file::WrittenSnapshot;
 use crate::members::{Invite, Leave};
@@ -54,9 +54,9 @@ pub(crate) enum Event {
     // The following events come from the disk.
     /// A write has become durable, or has failed.
     WriteCompleted,
-    /// The result of [`Task::ReadLog`](crate::group::event_loop::ports::Task::ReadLog).
+    /// The result of [`Task::ReadLog`](crate::group::view::ports::Task::ReadLog).
     EntriesRead(Option<RequestId>, Result<Vec<Entry>, StorageError>),
-    /// A [`Task::ReadLog`](crate::group::event_loop::ports::Task::ReadLog) has failed because of the disk or the system.
+    /// A [`Task::ReadLog`](crate::group::view::ports::Task::ReadLog) has failed because of the disk or the system.
     EntriesUnreadable(Option<RequestId>, ReadEntries),
     /// A reader or the background check has found damage.
     DamageFound(DamagedPart, StorageError),
@@ -104,7 +104,7 @@ pub(crate) enum Event {
     /// The application has asked for a comparison of the replicas.
     Compare(
         crate::comparison::Compare,
-        crate::group::compare::CompareReply,
+        crate::group::integrity::compare::CompareReply,
     ),
     /// The application has asked for a report.
     Report(GetReport, ReportCaller),
@@ -134,9 +134,9 @@ pub(crate) enum Event {
     },
     /// The listener has reported how many connections and frames it has refused.
     ListenerStats(ListenerStats),
-    /// The result of [`Task::MeasureResources`](crate::group::event_loop::ports::Task::MeasureResources).
+    /// The result of [`Task::MeasureResources`](crate::group::view::ports::Task::MeasureResources).
     ResourcesMeasured(Box<NodeResources>),
-    /// The result of [`Task::Fingerprint`](crate::group::event_loop::ports::Task::Fingerprint).
+    /// The result of [`Task::Fingerprint`](crate::group::view::ports::Task::Fingerprint).
     Fingerprint(
         raft_core::LogIndex,
         Result<crate::machine::fingerprint::Parts, StateError>,

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use raft_core::Input;
 
-use crate::group::event_loop::ports::{Ports, StopMode, Task};
 use crate::group::view::Lifecycle;
+use crate::group::view::ports::{Ports, StopMode, Task};
 use crate::group::{Group, StopResult as NodeEnding};
 use crate::message::reply::Reply;
 use crate::{MembershipError, NodeFailure, ProposeError, ReadError};

@@ -4,8 +4,8 @@
 
 use raft_core::NodeId;
 
-use super::ports::Ports;
 use crate::group::Group;
+use crate::group::view::ports::Ports;
 
 /// The kinds 1 to 5 are [requests to the leader](crate::group::membership::requests) and their answers.
 pub(crate) const STATUS_REPORT_TAG: [u8; 2] = [1, 6];

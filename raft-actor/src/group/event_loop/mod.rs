@@ -3,12 +3,11 @@
 //! Read `event` and `ports` first: they describe what can happen to a group, and what it can do. `turn` has the steps
 //! around every event, `dispatch` calls the features, and `effects` carries out the protocol's effects.
 
-pub(crate) mod clock;
 pub(crate) mod dispatch;
 pub(crate) mod effects;
 pub(crate) mod event;
+pub(crate) mod leader_request;
 pub(crate) mod lifecycle;
 pub(crate) mod manage;
-pub(crate) mod ports;
 pub(crate) mod start;
 pub(crate) mod turn;

@@ -4,12 +4,11 @@ use raft_core::{Commit, Input, NodeId, OpenMessage, Persist, Raft, WriteId};
 
 use crate::config::TICK;
 use crate::group::Group;
-use crate::group::event_loop::clock::ElapsedTicks;
 use crate::group::event_loop::event::Event;
-use crate::group::event_loop::ports::{Ports, ToDelivery, WriteResults};
 use crate::group::snapshots::incoming::SnapshotFilter;
-use crate::group::view::Lifecycle;
-use crate::group::view::Now;
+use crate::group::view::ports::{Ports, ToDelivery, WriteResults};
+use crate::group::view::tick_clock::ElapsedTicks;
+use crate::group::view::{Lifecycle, Now};
 use crate::shared::message::Apply;
 
 /// The writes and messages that are collected while one event is handled, and sent afterwards.

@@ -23,10 +23,10 @@ use raft_net::{PeerCertificate, Refusal};
 use crate::MembershipError;
 use crate::config::step::Step;
 use crate::group::Group;
-use crate::group::event_loop::ports::Ports;
-use crate::group::membership::joining::JoinRequest;
 use crate::group::membership::requests::Response;
 use crate::group::view::GroupView;
+use crate::group::view::messages::inquiry::JoinRequest;
+use crate::group::view::ports::Ports;
 use crate::members::MembershipChanged;
 use crate::metrics::ChangeOutcome;
 

@@ -24,10 +24,9 @@ use raft_storage::MetadataUpdate;
 
 use crate::config::step::Step;
 use crate::group::Group;
-use crate::group::event_loop::ports::StopMode;
-use crate::group::event_loop::ports::{AfterMetadataWrite, Ports, Task};
+use crate::group::commands::proposals::queue::MAX_TIMEOUT;
 use crate::group::membership::requests::{Op, Requester, Response};
-use crate::group::proposals::queue::MAX_TIMEOUT;
+use crate::group::view::ports::{AfterMetadataWrite, Ports, StopMode, Task};
 use crate::group::view::{GroupView, Lifecycle};
 use crate::members::Leave;
 use crate::message::change::DEFAULT_TIMEOUT;

@@ -4,10 +4,13 @@
 //! (`requests`), and can join (`joining`) and leave (`leaving`).
 
 pub(crate) mod changes;
+pub(crate) mod connections;
+pub(crate) mod disk_loss;
+pub(crate) mod formation;
 pub(crate) mod joining;
-pub(crate) mod leader_request;
 pub(crate) mod leaving;
 pub(crate) mod member_status;
+pub(crate) mod only_voter;
 pub(crate) mod requests;
 pub(crate) mod tolerance;
 
@@ -15,7 +18,7 @@ pub(crate) mod tolerance;
 mod tests;
 
 use crate::group::Group;
-use crate::group::event_loop::ports::Ports;
+use crate::group::view::ports::Ports;
 
 impl<P: Ports> Group<P> {
     /// Advances this node's attempt to leave the cluster, its requests to the leader, and membership changes. Called

@@ -25,9 +25,9 @@ use crate::MembershipError;
 use crate::config::step::Step;
 use crate::errors::CodecError;
 use crate::group::Group;
-use crate::group::event_loop::ports::Ports;
-use crate::group::proposals::queue::MAX_TIMEOUT;
+use crate::group::commands::proposals::queue::MAX_TIMEOUT;
 use crate::group::view::Lifecycle;
+use crate::group::view::ports::Ports;
 use crate::members::{Members, MembershipChanged};
 use crate::shared::link::Urgency;
 

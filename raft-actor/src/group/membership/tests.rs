@@ -12,10 +12,9 @@ use tempfile::NamedTempFile;
 use tokio::sync::{mpsc, oneshot};
 
 use super::changes::{QUEUE_TIMEOUT, RequestFailure};
-use super::joining::{
-    Admissions, InquiryAnswer, Invitation, Invitations, JoinRequest, MemberSearch,
-};
+use super::joining::{Admissions, Invitation, Invitations, MemberSearch};
 use crate::group::view::Peer;
+use crate::group::view::messages::inquiry::{InquiryAnswer, JoinRequest};
 use crate::group::view::tests::{View, cluster_views, follower_view, run_protocol};
 use crate::message::reply::Reply;
 use crate::message::status::UnhealthyReason;

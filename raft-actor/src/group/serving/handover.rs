@@ -19,9 +19,9 @@ use raft_net::Frame;
 
 use crate::config::TICK;
 use crate::group::Group;
-use crate::group::event_loop::ports::Ports;
 use crate::group::serving::successor::Reason;
 use crate::group::serving::{REPORT_INTERVAL, StatusReport};
+use crate::group::view::ports::Ports;
 use crate::group::view::{GroupView, Lifecycle};
 
 /// After this many maximum election timeouts without a leader, a voter stops ignoring the pre-votes of lagging nodes,

@@ -54,7 +54,7 @@ const FAILURE_EXPIRY: Duration = Duration::from_secs(600);
 /// - [`REPORT_TAG`]
 /// - a MessagePack array of the fields up to `library`
 /// - `last`, `best` and `is_damaged`, as separate values
-/// - the sender's [labels](crate::group::labels), or nil
+/// - the sender's [labels](crate::group::status::labels), or nil
 /// - the remaining fields, as separate values
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StatusReport {
@@ -93,7 +93,7 @@ pub(crate) struct StatusReport {
     /// How much of a snapshot the sender has received during a transfer.
     #[serde(skip)]
     pub(crate) snapshot_bytes: u64,
-    /// Whether the sender has had no [clients](crate::group::pace) recently.
+    /// Whether the sender has had no [clients](crate::group::snapshots::pace) recently.
     #[serde(skip)]
     pub(crate) is_idle: bool,
 }
@@ -226,7 +226,7 @@ impl Standstill {
 #[derive(Default)]
 pub(crate) struct Serving {
     pub(crate) progress: ApplyProgress,
-    /// Whether it is this node's turn to [convert](crate::group::conversion) its database.
+    /// Whether it is this node's turn to [convert](crate::group::integrity::conversion) its database.
     pub(crate) is_converting: bool,
     /// The last entry that was in the log when this process started and has not been truncated since.
     pub(crate) last_at_start: LogIndex,

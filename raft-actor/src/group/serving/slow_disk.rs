@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use raft_core::{LogIndex, NodeId};
 
 use crate::group::Group;
-use crate::group::event_loop::ports::Ports;
 use crate::group::serving::successor::Reason;
 use crate::group::view::GroupView;
+use crate::group::view::ports::Ports;
 
 /// A sync is late if it ends this long after the commit, and has taken three times as long as the commit.
 const MIN_DELAY: Duration = Duration::from_millis(3);

@@ -19,8 +19,8 @@ use std::time::Duration;
 use raft_core::{Input, LogIndex, NodeId, Raft};
 
 use crate::group::Group;
-use crate::group::event_loop::ports::Ports;
 use crate::group::serving::StatusReport;
+use crate::group::view::ports::Ports;
 use crate::group::view::{GroupView, Lifecycle};
 use crate::shared::link::Link;
 

@@ -1,7 +1,7 @@
 //! Finds the voters whose system clocks are wrong, and transfers the leadership if the leader is one of them.
 //!
 //! A clock is *wrong* if a majority of all voters have recent clocks that agree with each other and differ from it. The
-//! [warning](crate::group::time_of_day) needs less: it also appears if it is unknown which clock is right.
+//! [warning](crate::group::commands::entries) needs less: it also appears if it is unknown which clock is right.
 //!
 //! A leader hands over when its clock has differed by [`MAX_CLOCK_ERROR_MS`] for [`MIN_DIFFERENCE_TIME`]. The successor must
 //! be healthy and able to take snapshots. A peer's priority stops counting at a difference that is [`MEASURING_ERROR_MS`]
@@ -24,10 +24,10 @@ use raft_core::quorum::majority;
 use raft_core::{NodeId, Term};
 
 use crate::group::Group;
-use crate::group::event_loop::ports::Ports;
+use crate::group::commands::entries::{MAX_CLOCK_ERROR_MS, MIN_DIFFERENCE_TIME};
 use crate::group::serving::successor::Reason;
-use crate::group::time_of_day::{MAX_CLOCK_ERROR_MS, MIN_DIFFERENCE_TIME};
 use crate::group::view::GroupView;
+use crate::group::view::ports::Ports;
 
 /// Two nodes' measurements of the same clocks can differ by this much, because reports have different ages.
 const MEASURING_ERROR_MS: u64 = 500;

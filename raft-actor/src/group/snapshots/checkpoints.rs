@@ -18,7 +18,7 @@ use raft_core::{Input, LogId, LogIndex, NodeId};
 use super::{SnapshotSchedule, SnapshotStage};
 use crate::errors::SnapshotError;
 use crate::group::Group;
-use crate::group::event_loop::ports::{Ports, WakeReason};
+use crate::group::view::ports::{Ports, WakeReason};
 use crate::machine::snapshot_file::SnapshotKind;
 use crate::message::reply::Reply;
 use crate::sessions::{CloseSession, SessionId};
@@ -177,7 +177,7 @@ impl<P: Ports> Group<P> {
                 < schedule.snapshot_bytes.max(MAX_GROWTH_BYTES)
     }
 
-    /// Proposes an entry without effect, as for the [timer](crate::group::timer), unless other entries wait to be applied.
+    /// Proposes an entry without effect, as for the [timer](crate::group::commands::timer), unless other entries wait to be applied.
     pub(crate) fn propose_empty_entry(&mut self) {
         let now = self.view.now.instant;
         let applied = self.ports.applied().index;

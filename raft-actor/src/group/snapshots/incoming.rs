@@ -9,7 +9,7 @@ use raft_core::{
 use raft_net::{ChunkSink, SnapshotOffer, SnapshotReceiver};
 use raft_storage::{SnapshotSink, Snapshots};
 
-use crate::group::space::SpaceMonitor;
+use crate::group::snapshots::space::SpaceMonitor;
 use crate::machine::snapshot_file::{error_text, open};
 
 /// Receives snapshots from peers, and writes them to files.
@@ -34,7 +34,7 @@ impl IncomingSnapshots {
 pub(crate) struct SnapshotFilter {
     pub(crate) term: Term,
     pub(crate) leader: Option<NodeId>,
-    /// The node needs no snapshot that ends at or before this index. During a [rebuild](crate::group::compare), this index can
+    /// The node needs no snapshot that ends at or before this index. During a [rebuild](crate::group::integrity::compare), this index can
     /// be lower than Raft's commit index.
     pub(crate) commit_index: LogIndex,
     /// Why the node accepts no snapshot at all.

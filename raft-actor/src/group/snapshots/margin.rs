@@ -1,6 +1,6 @@
 //! Decides how many entries stay in the log after a snapshot (the *margin*), and keeps the log within its disk.
 //!
-//! The *room* is the disk space that the log can use; see [`SpaceMonitor`](crate::group::space::SpaceMonitor). On a small
+//! The *room* is the disk space that the log can use; see [`SpaceMonitor`](crate::group::snapshots::space::SpaceMonitor). On a small
 //! disk, a default margin gets a third of it, and the growth between two snapshots an eighth. The rest is for lagging
 //! followers, the store's own files and a growing state.
 //!
@@ -12,8 +12,8 @@ use std::time::Duration;
 use raft_core::LogIndex;
 
 use crate::group::Group;
-use crate::group::event_loop::ports::Ports;
 use crate::group::view::Lifecycle;
+use crate::group::view::ports::Ports;
 use crate::monitoring::HealthWarning;
 use crate::shared::log_sizes::MIB;
 use crate::{Config, SnapshotPolicy};

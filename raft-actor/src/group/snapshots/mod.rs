@@ -12,11 +12,16 @@
 //! - If a snapshot cannot be written or read back, the node logs this and tries again later. The log keeps its entries.
 
 pub(crate) mod checkpoints;
+pub(crate) mod damaged_database;
 mod due;
 pub(crate) mod incoming;
 pub(crate) mod margin;
+pub(crate) mod pace;
+pub(crate) mod progress;
+pub(crate) mod rebuild;
 pub(crate) mod retention;
 pub(crate) mod shorten;
+pub(crate) mod space;
 mod transfer;
 
 use std::collections::VecDeque;
@@ -26,14 +31,13 @@ use raft_core::{Input, LogId, LogIndex, NodeId, Persist, SnapshotMeta, WriteId};
 
 use crate::errors::SnapshotError;
 use crate::group::Group;
-use crate::group::event_loop::ports::{Ports, Task, ToDelivery};
 use crate::group::snapshots::checkpoints::Checkpoints;
 use crate::group::snapshots::retention::Retention;
 use crate::group::snapshots::shorten::ShortenRequest;
 use crate::group::view::Lifecycle;
+use crate::group::view::ports::{Ports, Task, ToDelivery};
 use crate::machine::disk::damage::{Damage, StateError};
-use crate::machine::snapshot_file::substitute_id;
-use crate::machine::snapshot_file::{CapturedState, SnapshotKind, WrittenSnapshot};
+use crate::machine::snapshot_file::{CapturedState, SnapshotKind, WrittenSnapshot, substitute_id};
 use crate::message::reply::Reply;
 use crate::metrics::SnapshotEvent;
 use crate::monitoring::HealthWarning;

@@ -14,7 +14,7 @@ use raft_core::LogIndex;
 use super::{STALLED, SnapshotSchedule, SnapshotStage};
 use crate::errors::{ShortenLogError, SnapshotError};
 use crate::group::Group;
-use crate::group::event_loop::ports::Ports;
+use crate::group::view::ports::Ports;
 use crate::message::reply::Reply;
 use crate::messages::ShortenLog;
 

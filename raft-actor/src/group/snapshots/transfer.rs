@@ -7,7 +7,7 @@ use raft_net::{SnapshotArrived, SnapshotSent};
 
 use super::{SnapshotSchedule, SnapshotStage};
 use crate::group::Group;
-use crate::group::event_loop::ports::{Ports, Task};
+use crate::group::view::ports::{Ports, Task};
 use crate::machine::snapshot_file::SnapshotKind;
 use crate::message::reply::Reply;
 use crate::metrics::SnapshotEvent;

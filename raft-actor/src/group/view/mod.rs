@@ -1,10 +1,17 @@
 //! The state of a [`Group`](super::Group) that all components of the group can read.
 
 pub(crate) mod departure;
+pub(crate) mod history;
 pub(crate) mod log_clock;
 pub(crate) mod members;
+pub(crate) mod messages;
+pub(crate) mod notes;
+pub(crate) mod ports;
+pub(crate) mod refused;
+pub(crate) mod replication;
 #[cfg(test)]
 pub(crate) mod tests;
+pub(crate) mod tick_clock;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,10 +22,10 @@ use raft_net::{Abilities, Refusal};
 use tokio::sync::Semaphore;
 
 use crate::config::TICK;
-use crate::group::formation::FormationState;
-use crate::group::report::exchange::PeerRecord;
+use crate::group::membership::formation::FormationState;
 use crate::group::serving::{PeerReportState, Serving};
-use crate::group::space::SpaceMonitor;
+use crate::group::snapshots::space::SpaceMonitor;
+use crate::group::status::report::exchange::PeerRecord;
 use crate::group::view::departure::PeerExitDetector;
 use crate::group::view::log_clock::LogClock;
 use crate::group::view::members::KnownMembers;

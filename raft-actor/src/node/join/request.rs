@@ -18,11 +18,11 @@ use crate::StartError;
 use crate::config::step::{Step, StepHook};
 use crate::error::join::{ANSWER_JOINING, LEADER_AT_PREFIX, NO_LEADER_ADVICE, all_wait_to_join};
 use crate::errors::JoinError;
-use crate::group::membership::joining::intent::Intent;
-use crate::group::membership::joining::message::{
+use crate::group::view::messages::inquiry::{
     self, InquiryAnswer, InquiryRequest, JoinRequest, MAX_ADDRESSES, Welcome,
     decode_incarnation as incarnation_of, unknown_request_refusal,
 };
+use crate::group::view::messages::intent::Intent;
 use crate::node::attempt::ResourceGuard;
 use crate::node::spawn::PreparedNode;
 
@@ -57,7 +57,7 @@ pub(crate) fn answer_inquiry(
             replacing,
         }) if waits => {
             let invited = ReceivedInvitation {
-                cluster: message::cluster(&cluster),
+                cluster: inquiry::cluster(&cluster),
                 addresses,
                 stays_learner: learner,
                 replaced_member_id: replacing,

@@ -5,7 +5,7 @@ use raft_core::Incarnation;
 use super::cluster::Cluster;
 use super::*;
 use crate::group::event_loop::manage::FORMATION_TAG;
-use crate::group::formation::{ClusterFormation, FormationState};
+use crate::group::membership::formation::{ClusterFormation, FormationState};
 use crate::group::view::Lifecycle;
 use crate::monitoring::Phase;
 

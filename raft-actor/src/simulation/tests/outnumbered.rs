@@ -4,7 +4,7 @@ use super::database::Database;
 use super::single::{SingleNode, config, enter_runtime};
 use super::*;
 use crate::errors::NodeEnded;
-use crate::group::report::exchange::ReportCaller;
+use crate::group::status::report::exchange::ReportCaller;
 use crate::message::OnBusy;
 use crate::message::reply::Reply;
 use crate::messages::GetReport;

@@ -10,8 +10,8 @@ use super::{Action, InProgress, change_response};
 use crate::MembershipError;
 use crate::config::step::Step;
 use crate::group::Group;
-use crate::group::event_loop::ports::Ports;
 use crate::group::membership::requests::Response;
+use crate::group::view::ports::Ports;
 use crate::shared::proposal::Proposed;
 
 /// What an attempt to begin the first request has achieved.

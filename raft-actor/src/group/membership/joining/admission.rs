@@ -15,15 +15,15 @@ use raft_core::{Incarnation, NodeId};
 use raft_net::{Inquiry, PeerCertificate, Refusal};
 use tokio::sync::oneshot;
 
-use super::intent::Intent;
-use super::message::{
-    self, InquiryAnswer, InquiryRequest, JoinRequest, Welcome, unknown_request_refusal,
-};
 use super::rules::{JoinDecision, JoinObstacle};
 use crate::config::step::Step;
 use crate::group::Group;
-use crate::group::event_loop::ports::{Ports, Task};
 use crate::group::membership::changes::{Action, Origin, RequestFailure};
+use crate::group::view::messages::inquiry::{
+    self, InquiryAnswer, InquiryRequest, JoinRequest, Welcome, unknown_request_refusal,
+};
+use crate::group::view::messages::intent::Intent;
+use crate::group::view::ports::{Ports, Task};
 use crate::group::view::{GroupView, Lifecycle};
 use crate::shared::link::Link;
 use crate::{Config, MembershipError};
@@ -108,14 +108,14 @@ impl<P: Ports> Group<P> {
         };
         let answer = match request {
             InquiryRequest::Reach(wanted) => {
-                here_if(message::decode_incarnation(&wanted) == self.view.incarnation)
+                here_if(inquiry::decode_incarnation(&wanted) == self.view.incarnation)
             }
             // If this node has already joined after an earlier invitation, it only confirms its identity. The inviting
             // member then finds it in the configuration.
             InquiryRequest::Invite { cluster, .. } => {
-                here_if(self.view.cluster == Some(message::cluster(&cluster)))
+                here_if(self.view.cluster == Some(inquiry::cluster(&cluster)))
             }
-            InquiryRequest::FindNodes(cluster) => self.member_addresses(message::cluster(&cluster)),
+            InquiryRequest::FindNodes(cluster) => self.member_addresses(inquiry::cluster(&cluster)),
             InquiryRequest::Survey(asker) => self.answer_survey(asker.incarnation()),
             InquiryRequest::Join(request) => {
                 self.handle_join_request(request, inquiry);

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use raft_core::{Incarnation, NodeId};
 use raft_net::{DialError, DisconnectReason, InquiryError};
 
-use super::message::{self, InquiryAnswer, InquiryRequest, MAX_ADDRESSES};
 use crate::MembershipError;
 use crate::group::Group;
-use crate::group::event_loop::ports::{Ports, Task};
-use crate::group::proposals::queue::MAX_TIMEOUT;
+use crate::group::commands::proposals::queue::MAX_TIMEOUT;
 use crate::group::view::GroupView;
+use crate::group::view::messages::inquiry::{self, InquiryAnswer, InquiryRequest, MAX_ADDRESSES};
+use crate::group::view::ports::{Ports, Task};
 use crate::members::Invite;
 use crate::message::reply::Reply;
 
@@ -85,7 +85,7 @@ impl<P: Ports> Group<P> {
         addresses.truncate(MAX_ADDRESSES);
 
         let question = InquiryRequest::Invite {
-            cluster: message::encode_id(cluster.0),
+            cluster: inquiry::encode_id(cluster.0),
             addresses,
             learner: invite.stays_learner,
             replacing: invite.replaced_member.unwrap_or_default().0,
@@ -109,7 +109,7 @@ impl Invitations {
         let why = match answer {
             Ok(InquiryAnswer::Here(number)) => {
                 self.0.push(Invitation {
-                    incarnation: message::decode_incarnation(&number),
+                    incarnation: inquiry::decode_incarnation(&number),
                     ..invitation
                 });
                 return;

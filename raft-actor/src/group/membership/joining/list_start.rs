@@ -21,8 +21,10 @@ use raft_core::{Incarnation, NodeId, Term};
 use raft_storage::{MetadataUpdate, OpenedStore};
 
 use super::member_with;
-use super::message::{InquiryAnswer, InquiryRequest, JoinRequest, StartReport};
 use crate::Config;
+use crate::group::view::messages::inquiry::{
+    InquiryAnswer, InquiryRequest, JoinRequest, StartReport,
+};
 
 /// Two reasons for which every new cluster waits briefly.
 pub(crate) const WAIT_FOR_FIRST_NODE: &str =

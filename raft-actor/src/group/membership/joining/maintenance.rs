@@ -9,8 +9,8 @@ use raft_core::{Raft, Role};
 use super::admission::{ADMISSION_QUEUE_TIMEOUT, Admissions};
 use crate::config::step::Step;
 use crate::group::Group;
-use crate::group::event_loop::ports::Ports;
 use crate::group::membership::changes::{Action, Origin};
+use crate::group::view::ports::Ports;
 use crate::group::view::{GroupView, Lifecycle};
 use crate::shared::link::Link;
 

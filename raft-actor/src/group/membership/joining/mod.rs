@@ -13,11 +13,9 @@
 //! - Nothing from a node that is not a peer reaches the protocol.
 
 mod admission;
-pub(crate) mod intent;
 mod invite;
 pub(crate) mod list_start;
 mod maintenance;
-pub(crate) mod message;
 mod replacements;
 mod rules;
 mod search;
@@ -27,7 +25,6 @@ use raft_core::{Incarnation, NodeId};
 
 pub(crate) use admission::{Admissions, Reachability};
 pub(crate) use invite::{Invitation, Invitations};
-pub(crate) use message::{InquiryAnswer, InquiryRequest, JoinRequest};
 pub(crate) use search::MemberSearch;
 
 /// Returns the member whose data folder has the id `folder`.

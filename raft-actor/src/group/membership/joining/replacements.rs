@@ -7,7 +7,7 @@
 use raft_core::membership::{Configuration, Member};
 
 use crate::group::Group;
-use crate::group::event_loop::ports::Ports;
+use crate::group::view::ports::Ports;
 
 impl<P: Ports> Group<P> {
     /// Logs and counts the members that were replaced between the configurations `old` and `new`.

@@ -7,10 +7,10 @@ use raft_core::{NodeId, Raft};
 use raft_net::{PeerCertificate, Refusal, Tls, TlsName};
 
 use super::admission::Admissions;
-use super::message::JoinRequest;
 use crate::MembershipError;
 use crate::group::membership::changes::RequestFailure;
 use crate::group::view::GroupView;
+use crate::group::view::messages::inquiry::JoinRequest;
 use crate::shared::link::Link;
 
 /// The result of checking a valid request to join.

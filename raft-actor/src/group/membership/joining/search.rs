@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 
 use raft_core::{ClusterId, NodeId};
 
-use super::message::{InquiryAnswer, MAX_ADDRESSES};
 use crate::Config;
 use crate::group::Group;
-use crate::group::event_loop::ports::{Ports, Task};
+use crate::group::view::messages::inquiry::{InquiryAnswer, MAX_ADDRESSES};
+use crate::group::view::ports::{Ports, Task};
 use crate::group::view::{GroupView, Lifecycle};
 use crate::monitoring::HealthWarning;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::*;
 use crate::delivery::tests::folder::{command_at, log_of};
-use crate::group::space::SpaceMonitor;
+use crate::group::snapshots::space::SpaceMonitor;
 use crate::group::view::tests::cluster_views;
 use crate::simulation::Node;
 

@@ -1,0 +1,206 @@
+//! The leader's part in the [time of day](crate::ledger::time_of_day), and the warning about a wrong system clock.
+//!
+//! Invariants:
+//! - Every request follows a reading of the system clock of the leader that has appended it.
+//! - A clock entry is appended only together with a request, so an idle cluster writes none.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use raft_core::{Input, Term};
+
+use crate::group::Group;
+use crate::group::view::ports::Ports;
+use crate::ledger::Versions;
+use crate::ledger::time_of_day::{ClockReading, MAX_DRIFT_MS, TIME_OF_DAY_VERSION};
+use crate::monitoring::HealthWarning;
+use crate::shared::proposal::Proposed;
+
+/// A node warns if its clock is this far from the clocks of most peers. The rest of 5 s allows for a report's delay.
+pub(crate) const MAX_CLOCK_ERROR_MS: u64 = 4500;
+/// A difference counts only if it lasts this long, because reports from before a pause can still arrive.
+pub(crate) const MIN_DIFFERENCE_TIME: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(crate) struct ClockState {
+    /// The term and the offset of the last reading that this node has appended.
+    written: Option<(Term, i64)>,
+    differs_since: Option<Instant>,
+    pub(crate) warning: Option<HealthWarning>,
+}
+
+impl<P: Ports> Group<P> {
+    fn read_clock(&mut self) -> ClockReading {
+        ClockReading {
+            log_time_ms: self.log_time_ms(),
+            unix_time_ms: self.view.now.unix_time_ms,
+        }
+    }
+
+    fn is_reading_due(&self, reading: ClockReading) -> bool {
+        let Some(term) = self.view.raft().map(|raft| raft.term()) else {
+            return false;
+        };
+        if let Some((written_in, offset_ms)) = self.system_clock.written
+            && written_in == term
+        {
+            return offset_ms.abs_diff(reading.offset_ms()) >= MAX_DRIFT_MS;
+        }
+
+        // The unapplied entries of earlier leaders may switch the version. If they do not, all nodes skip the entry.
+        let applied = self.ports.applied();
+        let may_switch = applied.term < term && !self.view.log_clock.is_unused();
+        applied.versions.library >= TIME_OF_DAY_VERSION || may_switch
+    }
+
+    /// Appends encoded requests, after a clock entry if one is due. The result describes only the requests.
+    pub(crate) fn append_requests(&mut self, mut requests: Vec<Bytes>) -> Option<Proposed> {
+        let reading = self.read_clock();
+        if !self.is_reading_due(reading) {
+            return self.step(Input::Propose(requests));
+        }
+
+        requests.insert(0, reading.to_entry());
+        let mut proposed = self.append_with_reading(requests, reading);
+        if let Some(Proposed::Appended {
+            first_index,
+            entry_count,
+            ..
+        }) = &mut proposed
+        {
+            *first_index = first_index.next();
+            *entry_count -= 1;
+        }
+        proposed
+    }
+
+    /// Appends the entry that switches the cluster to `versions`.
+    pub(crate) fn append_switch(&mut self, versions: Versions) -> Option<Proposed> {
+        let reading = self.read_clock();
+        if versions.library >= TIME_OF_DAY_VERSION {
+            self.append_with_reading(vec![reading.to_switch(versions)], reading)
+        } else {
+            let entry = versions.to_switch(reading.log_time_ms);
+            self.step(Input::Propose(vec![entry]))
+        }
+    }
+
+    fn append_with_reading(
+        &mut self,
+        entries: Vec<Bytes>,
+        reading: ClockReading,
+    ) -> Option<Proposed> {
+        let proposed = self.step(Input::Propose(entries));
+        if let Some(Proposed::Appended { term, .. }) = proposed {
+            self.system_clock.written = Some((term, reading.offset_ms()));
+        }
+        proposed
+    }
+
+    /// Compares this node's system clock with those of its peers. Called with every tick.
+    pub(crate) fn check_system_clock(&mut self) {
+        let now = self.view.now.instant;
+        let state = &mut self.system_clock;
+
+        let differences = self
+            .view
+            .peers
+            .keys()
+            .filter_map(|id| self.view.clock_difference_ms(*id));
+        let Some(ahead_ms) = find_clock_error_ms(differences) else {
+            state.differs_since = None;
+            state.warning = None;
+            return;
+        };
+
+        let since = *state.differs_since.get_or_insert(now);
+        if now >= since + MIN_DIFFERENCE_TIME {
+            let warning = HealthWarning::WrongClock { ahead_ms };
+            if state.warning.is_none() {
+                tracing::warn!("{warning}");
+            }
+            state.warning = Some(warning);
+        }
+    }
+}
+
+/// Returns the smallest of the differences that are too large, if more than half of them are.
+fn find_clock_error_ms(differences: impl Iterator<Item = i64> + Clone) -> Option<i64> {
+    let large = differences
+        .clone()
+        .filter(|ms| ms.unsigned_abs() >= MAX_CLOCK_ERROR_MS);
+    let is_majority = 2 * large.clone().count() > differences.count();
+    if !is_majority {
+        return None;
+    }
+
+    large.min_by_key(|ms| ms.unsigned_abs())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_node_whose_clock_differs_from_most_peers_warns() {
+        let error = |differences: &[i64]| find_clock_error_ms(differences.iter().copied());
+        assert_eq!(error(&[]), None);
+        assert_eq!(error(&[3000, -3000]), None);
+        assert_eq!(error(&[4, 60_000]), None);
+        assert_eq!(error(&[-5010, -4990]), Some(-4990));
+        assert_eq!(error(&[5000]), Some(5000));
+    }
+
+    #[actix::test]
+    async fn a_leader_writes_a_reading_in_each_term_in_which_the_log_may_have_a_time_of_day() {
+        use crate::group::view::log_clock::LogClock;
+        use crate::ledger::ApplyProgress;
+        use crate::{LogIndex, MemoryDisk};
+
+        let mut leader = crate::group::view::tests::cluster_views()
+            .into_iter()
+            .next()
+            .unwrap();
+        let term = leader.raft().unwrap().term();
+        let mut node = crate::simulation::Node::from_view(&mut leader);
+        let earlier = Term(term.0 - 1);
+
+        let log = MemoryDisk::new().open(None).unwrap().store.reader();
+        let index = LogIndex(5);
+        let used = ApplyProgress {
+            index,
+            ..ApplyProgress::default()
+        };
+        node.group().view.log_clock = LogClock::recover(&*log, &used, index).unwrap();
+
+        for (library, applied_term, written_in, expected) in [
+            (3, term, Some(term), false),
+            (3, term, Some(earlier), true),
+            (2, term, None, false),
+            (2, earlier, None, true),
+        ] {
+            node.set_progress(|progress| {
+                progress.versions.library = library;
+                progress.term = applied_term;
+            });
+            let reading = node.group().read_clock();
+            node.group().system_clock.written = written_in.map(|term| (term, reading.offset_ms()));
+            assert_eq!(
+                node.group().is_reading_due(reading),
+                expected,
+                "{library} {written_in:?}"
+            );
+        }
+    }
+
+    #[actix::test]
+    async fn a_reading_that_raft_rejects_stays_due() {
+        let follower = &mut crate::group::view::tests::cluster_views()[1];
+        let mut node = crate::simulation::Node::from_view(follower);
+        node.set_progress(|it| it.versions.library = TIME_OF_DAY_VERSION);
+        let proposed = node.group().append_requests(vec![Bytes::new()]);
+        assert!(matches!(proposed, Some(Proposed::Rejected(_))));
+        let reading = node.group().read_clock();
+        assert!(node.group().is_reading_due(reading));
+    }
+}

@@ -1,0 +1,7 @@
+//! Proposals, reads, and the entries that a leader appends by itself.
+
+pub(crate) mod entries;
+pub(crate) mod proposals;
+pub(crate) mod reads;
+pub(crate) mod timer;
+pub(crate) mod upgrade;

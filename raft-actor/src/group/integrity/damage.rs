@@ -1,0 +1,343 @@
+//! Repairs a damaged log or snapshot while the node runs.
+//!
+//! The state in memory or in the database is intact, so the node can replace a damaged snapshot with a new snapshot. A
+//! new snapshot also makes damaged entries unnecessary, and the log is compacted beyond them. Damage is found
+//! by ordinary reads and by a slow background check.
+//!
+//! A follower may need the damaged bytes, and the next commit may depend on that follower. So the node must be able to
+//! serve the follower without a further commit. It sends the current snapshot if that snapshot is intact and covers the
+//! damaged entries. Otherwise it sends a new full snapshot.
+//!
+//! Raft accepts a new snapshot only if an entry after the current snapshot is committed. If the current snapshot is
+//! damaged and there is no such entry, the node writes the same state to a *substitute* file. The substitute is used
+//! only for sending.
+//!
+//! The node cannot repair the database of a [`DiskStateMachine`](crate::DiskStateMachine), and only
+//! [reports](database) its damage.
+//!
+//! Invariants:
+//! - Only applied entries are removed, by an ordinary compaction. So a repair does not change how the node votes.
+//! - Without a state machine, the log is the only data, and is never compacted because of damage.
+
+use std::time::{Duration, Instant};
+
+use raft_core::quorum::majority;
+use raft_core::{Input, LogId, LogIndex, ReadFailure, RequestId};
+use raft_storage::{ReadEntries, StorageError};
+
+use crate::error::storage::READ_RETRY_DELAY;
+use crate::group::Group;
+use crate::group::serving::successor::Reason;
+use crate::group::view::ports::{Ports, Task};
+use crate::machine::snapshot_file::substitute_id;
+use crate::monitoring::HealthWarning;
+use crate::shared::message::NewLogStart;
+
+/// The minimum time between two transfers of the leadership. The other nodes may be damaged too.
+const HANDOVER_INTERVAL: Duration = Duration::from_secs(10);
+/// After this time without a new snapshot, the node no longer claims that it is healing.
+const STALL_TIME: Duration = Duration::from_secs(10);
+/// For how long after a failed attempt to serve a follower the node assumes that the follower still waits.
+const FOLLOWER_WAIT_TIME: Duration = Duration::from_secs(2);
+/// Before each pass, the background check pauses for the time that reading this many bytes would take.
+const REST_BYTES: u64 = 32 << 20;
+
+/// Where damage was found.
+pub(crate) enum DamagedPart {
+    /// The log must be compacted through this index.
+    Log(LogIndex),
+    Snapshot(LogId),
+}
+
+/// The known damage of a node, and the progress of its background check. See the [module documentation](self).
+#[derive(Default)]
+pub(crate) struct Healing {
+    has_machine: bool,
+    pub(crate) database: crate::group::snapshots::damaged_database::DatabaseDamage,
+    log_through: Option<LogIndex>,
+    snapshot: Option<LogIndex>,
+    /// The substitute for the damaged snapshot, once it is written.
+    pub(crate) substitute: Option<LogId>,
+    /// Until this time, a follower is assumed to wait for a new snapshot.
+    follower_waits_until: Option<Instant>,
+    found_at: Option<Instant>,
+    /// How many passes of the check have ended since damage was last found. Only the second pass has certainly read
+    /// everything again.
+    clean_passes: u32,
+    /// The reads that Raft waits for, and when they are repeated.
+    failed_reads: Vec<(Option<RequestId>, ReadEntries)>,
+    retry_at: Option<Instant>,
+    next_handover_at: Option<Instant>,
+    pub(crate) warning: Option<HealthWarning>,
+    /// When and where the background check continues. `None` while the check is reading, or if it is turned off.
+    next_check: Option<(Instant, Option<CheckPosition>)>,
+    pub(crate) checked_at: Option<Instant>,
+}
+
+impl Healing {
+    pub(crate) fn new(has_machine: bool) -> Self {
+        Self {
+            has_machine,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.log_through.is_some() || self.snapshot.is_some()
+    }
+
+    /// The index through which the log is compacted as soon as a snapshot covers it.
+    pub(crate) fn compaction_target(&self) -> Option<LogIndex> {
+        if self.has_machine {
+            self.log_through
+        } else {
+            None
+        }
+    }
+
+    /// If a new snapshot would repair damage, returns the index that the snapshot must cover. While a follower waits
+    /// for the snapshot, this index is at most `applied`, because the commit of later entries may depend on that
+    /// follower.
+    pub(crate) fn snapshot_target(&self, applied: LogIndex, now: Instant) -> Option<LogIndex> {
+        let target = self.compaction_target().max(self.snapshot)?;
+        if self.is_follower_waiting(now) {
+            Some(target.min(applied))
+        } else {
+            Some(target)
+        }
+    }
+
+    pub(crate) fn is_follower_waiting(&self, now: Instant) -> bool {
+        self.is_damaged() && self.follower_waits_until.is_some_and(|until| now < until)
+    }
+
+    /// Whether the snapshot at `index` is damaged, and has no substitute yet.
+    pub(crate) fn needs_substitute(&self, index: LogIndex) -> bool {
+        self.snapshot == Some(index) && self.substitute != Some(substitute_id(index))
+    }
+
+    /// Returns the file to send for the snapshot that ends at `last`, or `None` if the follower has to wait for one.
+    pub(crate) fn file_to_send(&mut self, last: LogId, now: Instant) -> Option<LogId> {
+        if self.needs_substitute(last.index) {
+            self.follower_waits_until = Some(now + FOLLOWER_WAIT_TIME);
+            return None;
+        }
+
+        let substitute = self.substitute.filter(|it| it.index == last.index);
+        Some(substitute.unwrap_or(last))
+    }
+
+    /// Forgets the damage in the entries and the snapshot that a new durable snapshot has replaced.
+    pub(crate) fn on_snapshot_recorded(&mut self, log: &NewLogStart) {
+        let was_damaged = self.is_damaged();
+        if self.log_through.is_some_and(|through| through < log.first) {
+            self.log_through = None;
+        }
+        if self.snapshot.is_some_and(|last| last < log.snapshot.index) {
+            self.snapshot = None;
+        }
+
+        if was_damaged && !self.is_damaged() {
+            let NewLogStart { first, snapshot } = log;
+            tracing::info!(%first, %snapshot, "repaired the damage with a new snapshot: no data was lost");
+        }
+    }
+
+    pub(crate) fn on_read_failed(
+        &mut self,
+        request: Option<RequestId>,
+        read: ReadEntries,
+        now: Instant,
+    ) {
+        self.failed_reads.push((request, read));
+        self.retry_at.get_or_insert(now + READ_RETRY_DELAY);
+    }
+}
+
+impl<P: Ports> Group<P> {
+    /// Whether the log, the snapshot or the database is known to be damaged.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.healing.is_damaged() || self.is_database_damaged()
+    }
+
+    pub(crate) fn on_damage_found(&mut self, part: &DamagedPart, error: &StorageError) {
+        let Some(raft) = self.view.life.running() else {
+            return;
+        };
+
+        let healing = &mut self.healing;
+        let (known, index) = match *part {
+            DamagedPart::Log(through) if through > raft.status().log_start.index => {
+                (&mut healing.log_through, through)
+            }
+            DamagedPart::Snapshot(last) if raft.snapshot().is_some_and(|it| it.last == last) => {
+                (&mut healing.snapshot, last.index)
+            }
+            DamagedPart::Snapshot(last) if healing.substitute == Some(last) => {
+                healing.substitute = None;
+                return;
+            }
+            _ => return,
+        };
+
+        if known.is_none_or(|known| known < index) {
+            *known = Some(index);
+            healing.found_at = Some(self.view.now.instant);
+            self.observer.metrics.node.damage_found.increment(1);
+            tracing::error!("found damage, so check this disk: {error}");
+        }
+        healing.clean_passes = 0;
+    }
+
+    /// Continues the check, repeats failed reads, and updates the warning. Called on every tick.
+    pub(crate) fn watch_damage(&mut self) {
+        let now = self.view.now.instant;
+        let healing = &mut self.healing;
+        let Some(raft) = self.view.life.running() else {
+            return;
+        };
+
+        if let Some((at, position)) = healing.next_check
+            && at <= now
+        {
+            healing.next_check = None;
+            let start = || CheckPosition::start(raft.snapshot().map(|it| it.last));
+            self.ports
+                .start(Task::Check(position.unwrap_or_else(start)));
+        }
+
+        // A new leader may have replaced the damaged entries with fewer ones.
+        if let Some(through) = healing.log_through {
+            healing.log_through = Some(through.min(raft.last().index));
+        }
+        if healing.retry_at.is_some_and(|at| at <= now) {
+            healing.retry_at = None;
+            self.retry_failed_reads();
+        }
+
+        let warning = self.is_damaged().then(|| self.damage_warning());
+        if self.healing.warning != warning {
+            self.healing.warning = warning;
+            self.observer
+                .metrics
+                .node
+                .damaged
+                .set_count(warning.is_some().into());
+            if let Some(warning @ HealthWarning::Damaged { can_heal, .. }) = warning
+                && !can_heal
+            {
+                tracing::error!("{warning}");
+            }
+        }
+    }
+
+    /// Repeats the reads that Raft waits for. If a follower needs damaged entries, lets another node lead, or else
+    /// serves the follower with a snapshot.
+    fn retry_failed_reads(&mut self) {
+        let now = self.view.now.instant;
+        let hands_over = self.healing.log_through.is_some()
+            && self.healing.next_handover_at.is_none_or(|at| at <= now)
+            && self.hand_over(Reason::DamagedEntries);
+        if hands_over {
+            self.healing.next_handover_at = Some(now + HANDOVER_INTERVAL);
+        }
+
+        let needs_snapshot = !hands_over && self.healing.compaction_target().is_some();
+        for (request, read) in std::mem::take(&mut self.healing.failed_reads) {
+            match request {
+                Some(_) if !self.view.leads() => continue,
+                Some(_) if needs_snapshot && self.snapshots.is_older_than(read.from) => {
+                    self.healing.follower_waits_until = Some(now + FOLLOWER_WAIT_TIME);
+                }
+                Some(request) if needs_snapshot => {
+                    let result = Err(ReadFailure::Compacted);
+                    self.step(Input::EntriesRead { request, result });
+                    continue;
+                }
+                _ => {}
+            }
+            self.ports.start(Task::ReadLog(request, read));
+        }
+    }
+
+    fn damage_warning(&self) -> HealthWarning {
+        let view = &self.view;
+        let healing = &self.healing;
+        let now = view.now.instant;
+        let applied = self.ports.applied().index;
+
+        // A new snapshot needs a committed entry after the current snapshot, and a commit needs a majority.
+        let is_applied = healing.log_through.is_none_or(|through| through <= applied)
+            && self.snapshots.is_older_than(applied);
+        let expects_snapshot = is_applied
+            || healing.found_at.is_some_and(|at| now < at + STALL_TIME)
+            || self.snapshots.has_pending_write();
+        let is_in_database = self.is_database_damaged();
+        let can_heal = !is_in_database
+            && (healing.has_machine || healing.log_through.is_none())
+            && expects_snapshot
+            && self.snapshots.warning(now).is_none();
+
+        let is_intact = |id| {
+            let report = view.peers.get(&id).and_then(|peer| peer.report());
+            view.has_reported(id) && view.can_serve(id) && report.is_some_and(|it| !it.is_damaged)
+        };
+        let voters = view.raft().map(|raft| &raft.configuration().voters);
+        let can_be_replaced = voters.is_some_and(|all| {
+            all.iter().filter(|id| is_intact(**id)).count() >= majority(all.len())
+        });
+
+        HealthWarning::Damaged {
+            can_heal,
+            can_be_replaced,
+            is_in_database,
+            is_in_index: is_in_database && !self.has_damage_beyond_an_index(),
+            can_rebuild: is_in_database && self.can_rebuild_database(),
+        }
+    }
+
+    /// Schedules the next step of the check. The previous step has read `bytes`. If `next` is `None`, a new pass
+    /// begins.
+    pub(crate) fn schedule_check(&mut self, bytes: u64, next: Option<CheckPosition>) {
+        let config = &self.view.config;
+        if let Some(rate) = config.check_bytes_per_second
+            && config.data_folder().is_some()
+        {
+            let bytes = if next.is_some() {
+                bytes
+            } else {
+                bytes + REST_BYTES
+            };
+            let pause = Duration::from_secs_f64(bytes as f64 / rate as f64);
+            self.healing.next_check = Some((self.view.now.instant + pause, next));
+        }
+    }
+
+    pub(crate) fn on_checked(&mut self, bytes: u64, next: Option<CheckPosition>) {
+        self.observer.metrics.node.checked_bytes.increment(bytes);
+        self.schedule_check(bytes, next);
+
+        let healing = &mut self.healing;
+        if next.is_none() {
+            healing.checked_at = Some(self.view.now.instant);
+            healing.clean_passes = healing.clean_passes.saturating_add(1);
+            if healing.clean_passes == 2 && healing.log_through.is_some() {
+                healing.log_through = None;
+                tracing::info!("the log is readable again");
+            }
+        }
+    }
+}
+
+/// Where a pass of the background check continues. It reads the snapshot first, and then the log.
+#[derive(Clone, Copy)]
+pub(crate) enum CheckPosition {
+    Snapshot { last: LogId, chunk: u64 },
+    Log(u64),
+}
+
+impl CheckPosition {
+    pub(crate) fn start(snapshot: Option<LogId>) -> Self {
+        snapshot.map_or(Self::Log(0), |last| Self::Snapshot { last, chunk: 0 })
+    }
+}

@@ -1,0 +1,5 @@
+//! The detectors that report to `Integrity`.
+
+pub(crate) mod compare;
+pub(crate) mod conversion;
+pub(crate) mod damage;

@@ -1,0 +1,250 @@
+//! Asks the peers for their summaries, and answers the callers when all have arrived or the time is up.
+//!
+//! Invariants:
+//! - Only a peer that was asked can answer.
+//! - A peer that has missed one report is still asked, but later reports do not wait for it.
+//! - At most one measurement of this node's resources runs, so a hanging disk or command does not pile up work.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use bytes::Bytes;
+use raft_core::NodeId;
+use raft_net::Frame;
+
+use crate::ClusterReport;
+use crate::errors::NodeEnded;
+use crate::group::Group;
+use crate::group::serving::{REPORT_INTERVAL, StatusReport};
+use crate::group::snapshots::progress::SnapshotProgress;
+use crate::group::view::Peer;
+use crate::group::view::history::History;
+use crate::group::view::messages::summary::{self, Summary};
+use crate::group::view::ports::{Ports, Task};
+use crate::group::view::replication::Replication;
+use crate::message::labels::Labels;
+use crate::message::reply::Reply;
+use crate::message::report::NodeResources;
+use crate::messages::GetReport;
+use crate::metrics::RecentMean;
+use crate::shared::link::Link;
+
+/// How long a report waits for the peers and for this node's resources.
+const MAX_WAIT: Duration = Duration::from_millis(400);
+/// How long answers are reused. It is just below a second, so that a caller that asks each second gets new values.
+const REUSE_TIME: Duration = Duration::from_millis(900);
+/// Even a peer that was not asked counts as silent when a ping has waited for this long.
+const MAX_PING_WAIT: Duration = Duration::from_secs(1);
+
+/// A caller that waits for a report.
+pub(crate) struct ReportCaller {
+    /// The time of day of the request, which the group cannot read itself.
+    pub(crate) time: SystemTime,
+    pub(crate) reply: Reply<Result<ClusterReport, NodeEnded>>,
+}
+
+/// The state that a node keeps for reports.
+#[derive(Default)]
+pub(crate) struct Reporter {
+    /// This node's labels, or `None` if it has never had any.
+    pub(crate) labels: Option<Labels>,
+    pub(crate) history: History,
+    pub(crate) snapshot_progress: SnapshotProgress,
+    pub(crate) disk_sync: RecentMean,
+    /// The last measurement, and when it ended.
+    pub(crate) resources: Option<(Instant, NodeResources)>,
+    /// When the running measurement began.
+    measuring_since: Option<Instant>,
+    /// When the peers were last asked, unless an event has made their answers outdated.
+    pub(crate) last_round: Option<Instant>,
+    /// The callers, each with its request and the time of the request.
+    waiting: Vec<(GetReport, Instant, ReportCaller)>,
+}
+
+/// What reports need to know about one peer.
+#[derive(Default)]
+pub(crate) struct PeerRecord {
+    /// Whether the peer holds the switch of versions. `None` until it reports that on its current connection, because it
+    /// may have restarted with another setting.
+    pub(crate) holds_switch: Option<bool>,
+    /// When the peer was last known to be there, if it is not connected.
+    pub(crate) lost_at: Option<Instant>,
+    pub(crate) has_connected: bool,
+    /// The labels in the last progress report.
+    pub(crate) labels: Option<Labels>,
+    /// The peer's last status in comparisons.
+    pub(crate) replica: Option<crate::group::view::messages::replica_status::ReplicaStatus>,
+    /// When the last progress report arrived on the current connection.
+    pub(crate) progress_at: Option<Instant>,
+    /// How often the peer had started at its last handshake.
+    starts: u64,
+    /// The last progress of the peer's log, on any connection to its current process.
+    pub(crate) replication: Option<Replication>,
+    /// When the oldest unanswered request was sent.
+    pub(crate) asked_at: Option<Instant>,
+    /// The last answer, and when it arrived.
+    pub(crate) answer: Option<(Instant, Summary)>,
+    /// The start count of the peer and the sequence number of its last event that was copied to the history.
+    pub(crate) last_event: (u64, u64),
+}
+
+impl PeerRecord {
+    /// Returns the time of the peer's last progress report, if the next one is overdue.
+    pub(crate) fn quiet_since(&self, now: Instant) -> Option<Instant> {
+        self.progress_at
+            .filter(|at| now > *at + 2 * REPORT_INTERVAL)
+    }
+}
+
+impl<L: Link> Peer<L> {
+    /// Whether the peer is connected but does not answer, for example because its process is paused.
+    pub(crate) fn is_silent(&self, now: Instant) -> bool {
+        let record = &self.record;
+        let ping = self.link.stats().round_trip;
+        let is_overdue = record.asked_at.is_some_and(|at| now >= at + MAX_WAIT)
+            || ping.is_some_and(|ping| ping.last >= MAX_PING_WAIT);
+        let is_quiet = record.progress_at.is_none() || record.quiet_since(now).is_some();
+        self.connected && is_overdue && is_quiet
+    }
+}
+
+impl Reporter {
+    pub(crate) fn new(snapshot_progress: SnapshotProgress, labels: &Labels) -> Self {
+        Self {
+            labels: (!labels.is_empty()).then(|| labels.clone()),
+            snapshot_progress,
+            ..Self::default()
+        }
+    }
+
+    /// Returns how much of a snapshot this node has received, or 0 without a transfer.
+    pub(crate) fn received_snapshot_bytes(&self) -> u64 {
+        self.snapshot_progress
+            .bytes()
+            .map_or(0, |(received, _)| received)
+    }
+}
+
+impl<P: Ports> Group<P> {
+    /// Handles a request of the application.
+    pub(crate) fn start_report(&mut self, request: GetReport, caller: ReportCaller) {
+        let now = self.view.now.instant;
+        let reporter = &mut self.reporter;
+        let is_recent = |at: Instant| now < at + REUSE_TIME;
+
+        let measured_at = reporter.resources.as_ref().map(|(at, _)| *at);
+        if reporter.measuring_since.is_none() && !measured_at.is_some_and(is_recent) {
+            reporter.measuring_since = Some(now);
+            let snapshot = self.view.raft().and_then(|raft| raft.snapshot());
+            let log_start = self.view.raft().map(|raft| raft.status().log_start.index);
+            self.ports.start(Task::MeasureResources {
+                folder: self.view.config.data_folder().map(Into::into),
+                snapshot: snapshot.map(|snapshot| snapshot.last),
+                first: log_start.unwrap_or_default().next(),
+                log_time_ms: self.view.log_clock.read(now).ms,
+            });
+        }
+
+        reporter.waiting.push((request, now, caller));
+        if request.asks_peers && !reporter.last_round.is_some_and(is_recent) {
+            reporter.last_round = Some(now);
+            self.ask_peers();
+        }
+
+        self.finish_reports();
+    }
+
+    /// Records the number of starts in a peer's handshake. The time before a restart is no lack of progress.
+    pub(crate) fn record_start(&mut self, id: NodeId, starts: u64) {
+        if let Some(Peer { record, .. }) = self.view.peers.get_mut(&id)
+            && record.starts != starts
+        {
+            record.starts = starts;
+            record.replication = None;
+        }
+    }
+
+    /// Records that a peer has sent a progress report.
+    pub(crate) fn record_progress(&mut self, from: NodeId, report: &StatusReport) {
+        let now = self.view.now.instant;
+        let raft = self.view.life.raft();
+        if let Some(Peer { record, .. }) = self.view.peers.get_mut(&from) {
+            record.progress_at = Some(now);
+            record.replication = Some(Replication::after(record.replication, report, raft, now));
+        }
+    }
+
+    fn ask_peers(&mut self) {
+        for id in self.view.peers.keys().copied().collect::<Vec<_>>() {
+            let request = Ok(Bytes::from_static(&summary::TAG));
+            if self.send_encoded(id, |data| Frame::Manage { request: 0, data }, request)
+                && let Some(peer) = self.view.peers.get_mut(&id)
+            {
+                peer.record.asked_at.get_or_insert(self.view.now.instant);
+            }
+        }
+    }
+
+    pub(crate) fn send_summary(&mut self, to: NodeId) {
+        let summary = self.summary().encode();
+        self.send_encoded(to, |data| Frame::Managed { request: 0, data }, summary);
+    }
+
+    /// Handles a peer's answer. If it cannot be decoded, the previous answer stays.
+    pub(crate) fn on_summary(&mut self, from: NodeId, data: &[u8]) {
+        let now = self.view.now.instant;
+        if let Some(Peer { record, .. }) = self.view.peers.get_mut(&from)
+            && record.asked_at.is_some()
+        {
+            record.asked_at = None;
+            if let Some(mut summary) = Summary::decode(data) {
+                for event in std::mem::take(&mut summary.events) {
+                    if (summary.starts, event.sequence) > record.last_event {
+                        record.last_event = (summary.starts, event.sequence);
+                        self.reporter.history.copy(from, event, now);
+                    }
+                }
+                record.answer = Some((now, summary));
+            }
+        }
+
+        self.finish_reports();
+    }
+
+    pub(crate) fn on_resources_measured(&mut self, mut resources: NodeResources) {
+        resources.checked_ago = self.healing.checked_at.map(|at| self.view.now.instant - at);
+        resources.is_checkpoint = self.snapshots.has_checkpoint();
+        self.reporter.measuring_since = None;
+        self.reporter.resources = Some((self.view.now.instant, resources));
+        self.finish_reports();
+    }
+
+    /// Answers the callers that have nothing more to wait for. They share one report.
+    pub(crate) fn finish_reports(&mut self) {
+        if self.reporter.waiting.is_empty() {
+            return;
+        }
+
+        let now = self.view.now.instant;
+        let is_awaited = |since: Option<Instant>| since.is_some_and(|at| now < at + MAX_WAIT);
+        let awaits_peer = self
+            .view
+            .peers
+            .values()
+            .any(|peer| is_awaited(peer.record.asked_at));
+        let awaits_resources = is_awaited(self.reporter.measuring_since);
+        let done: Vec<_> = self
+            .reporter
+            .waiting
+            .extract_if(.., |(request, at, ..)| {
+                let is_incomplete = awaits_resources || (awaits_peer && request.asks_peers);
+                !is_incomplete || !is_awaited(Some(*at))
+            })
+            .collect();
+
+        let mut report = None;
+        for (_, at, ReportCaller { time, reply }) in done {
+            let report = report.get_or_insert_with(|| self.merge_report(time + (now - at)));
+            reply.send(Ok(report.clone()));
+        }
+    }
+}
