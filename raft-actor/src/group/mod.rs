@@ -18,8 +18,8 @@
 pub(crate) mod commands;
 pub(crate) mod event_loop;
 pub(crate) mod integrity;
+pub(crate) mod leadership;
 pub(crate) mod membership;
-pub(crate) mod serving;
 pub(crate) mod snapshots;
 pub(crate) mod status;
 pub(crate) mod view;
@@ -34,19 +34,19 @@ use crate::group::commands::reads::PendingReads;
 use crate::group::commands::timer::TimerState;
 use crate::group::commands::upgrade::UpgradeState;
 use crate::group::event_loop::lifecycle::StopWaiters;
-use crate::group::event_loop::turn::PendingOutput;
-use crate::group::integrity::damage::Healing;
+use crate::group::leadership::handover::HandoverState;
 use crate::group::membership::changes::Changes;
 use crate::group::membership::disk_loss::DiskLossCheck;
 use crate::group::membership::joining::{Admissions, Invitations, MemberSearch};
 use crate::group::membership::leaving::LeaveState;
 use crate::group::membership::requests::PendingRequests;
-use crate::group::serving::handover::HandoverState;
 use crate::group::snapshots::SnapshotSchedule;
+use crate::group::snapshots::healing::Healing;
 use crate::group::snapshots::incoming::IncomingSnapshots;
 use crate::group::status::observer::StatusPublisher;
 use crate::group::status::report::exchange::Reporter;
 use crate::group::view::GroupView;
+use crate::group::view::outbox::PendingOutput;
 use crate::group::view::ports::Ports;
 use crate::group::view::refused::RefusalTracker;
 use crate::group::view::tick_clock::TickClock;
@@ -86,7 +86,7 @@ pub(crate) struct Group<P: Ports> {
     pub(crate) timer: TimerState,
     pub(crate) system_clock: commands::entries::ClockState,
     pub(crate) leader_handover: HandoverState,
-    pub(crate) slow_disk: crate::group::serving::slow_disk::SlowDisk,
+    pub(crate) slow_disk: crate::group::leadership::slow_disk::SlowDisk,
     pub(crate) disk_loss_check: DiskLossCheck,
     pub(crate) health: status::health::HealthMonitor,
     pub(crate) observer: StatusPublisher,

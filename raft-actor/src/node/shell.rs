@@ -19,8 +19,9 @@ use tokio::time::{timeout, timeout_at};
 
 use crate::error::storage::is_unreadable;
 use crate::group::event_loop::event::Event;
-use crate::group::membership::joining::{Invitation, Reachability};
+use crate::group::membership::joining::Reachability;
 use crate::group::view::messages::inquiry::{InquiryAnswer, InquiryRequest, JoinRequest};
+use crate::group::view::messages::invitation::Invitation;
 use crate::group::view::ports::{Ports, Task, ToDelivery, WakeReason, WriteResults};
 use crate::ledger::ApplyProgress;
 use crate::machine::call_catching_panic;

@@ -13,7 +13,8 @@ use raft_storage::{
 
 use crate::error::storage::{is_damage, is_unreadable};
 use crate::group::event_loop::event::Event;
-use crate::group::integrity::damage::{CheckPosition, DamagedPart};
+use crate::group::integrity::damage::DamagedPart;
+use crate::group::view::ports::CheckPosition;
 use crate::node::Node;
 
 /// How many chunks of the snapshot one step of the check reads.

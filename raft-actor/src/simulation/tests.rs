@@ -25,7 +25,7 @@ use self::database::Database;
 use self::single::{SingleNode, config, config_with_snapshots, enter_runtime};
 use super::*;
 use crate::delivery::tests::folder::command_at;
-use crate::group::view::Peer;
+use crate::group::view::peer::Peer;
 use crate::group::view::ports::{AfterMetadataWrite, Ports, Task};
 use crate::group::view::tests::{VOTERS, View};
 use crate::ledger::ApplyProgress;

@@ -16,7 +16,7 @@ use raft_core::Term;
 use tokio::sync::watch;
 
 use crate::RaftActor;
-use crate::group::serving::LeaderState;
+use crate::group::view::serving::LeaderState;
 
 /// The delay before a task that has failed runs again. It doubles with each failure, up to [`MAX_RESTART_DELAY`].
 const MIN_RESTART_DELAY: Duration = Duration::from_millis(100);

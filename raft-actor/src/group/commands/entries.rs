@@ -4,28 +4,25 @@
 //! - Every request follows a reading of the system clock of the leader that has appended it.
 //! - A clock entry is appended only together with a request, so an idle cluster writes none.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
-use raft_core::{Input, Term};
+use raft_core::{Input, LogId, Term};
 
 use crate::group::Group;
+use crate::group::view::log_clock::LogTime;
 use crate::group::view::ports::Ports;
-use crate::ledger::Versions;
 use crate::ledger::time_of_day::{ClockReading, MAX_DRIFT_MS, TIME_OF_DAY_VERSION};
+use crate::ledger::{Request, Versions};
 use crate::monitoring::HealthWarning;
+use crate::sessions::SessionId;
 use crate::shared::proposal::Proposed;
-
-/// A node warns if its clock is this far from the clocks of most peers. The rest of 5 s allows for a report's delay.
-pub(crate) const MAX_CLOCK_ERROR_MS: u64 = 4500;
-/// A difference counts only if it lasts this long, because reports from before a pause can still arrive.
-pub(crate) const MIN_DIFFERENCE_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(crate) struct ClockState {
     /// The term and the offset of the last reading that this node has appended.
     written: Option<(Term, i64)>,
-    differs_since: Option<Instant>,
+    pub(crate) differs_since: Option<Instant>,
     pub(crate) warning: Option<HealthWarning>,
 }
 
@@ -97,59 +94,42 @@ impl<P: Ports> Group<P> {
         proposed
     }
 
-    /// Compares this node's system clock with those of its peers. Called with every tick.
-    pub(crate) fn check_system_clock(&mut self) {
+    /// Returns the log time (the cluster's replicated clock) in milliseconds, which is the timestamp for new entries.
+    pub(crate) fn log_time_ms(&mut self) -> u64 {
+        let clock = &mut self.view.log_clock;
         let now = self.view.now.instant;
-        let state = &mut self.system_clock;
 
-        let differences = self
-            .view
-            .peers
-            .keys()
-            .filter_map(|id| self.view.clock_difference_ms(*id));
-        let Some(ahead_ms) = find_clock_error_ms(differences) else {
-            state.differs_since = None;
-            state.warning = None;
-            return;
-        };
+        // Advance the clock to the applied log time, because the last entries that an older release wrote can have
+        // lower timestamps than the entries before them.
+        let term = clock.read(now).term;
+        let ms = self.ports.applied().log_time_ms;
+        clock.adjust(LogTime { term, ms }, false, now);
+        clock.read(now).ms
+    }
 
-        let since = *state.differs_since.get_or_insert(now);
-        if now >= since + MIN_DIFFERENCE_TIME {
-            let warning = HealthWarning::WrongClock { ahead_ms };
-            if state.warning.is_none() {
-                tracing::warn!("{warning}");
-            }
-            state.warning = Some(warning);
+    /// Appends the [empty entry](crate::ledger::empty) that closes `session`.
+    pub(crate) fn write_empty_entry(&mut self, session: SessionId) -> Option<LogId> {
+        let request: Request = Request::Close { session };
+        let mut data = Vec::new();
+        request.encode_into(self.log_time_ms(), &mut data);
+
+        match self.append_requests(vec![data.into()])? {
+            Proposed::Appended {
+                first_index, term, ..
+            } => Some(LogId::new(term, first_index)),
+            _ => None,
         }
     }
-}
 
-/// Returns the smallest of the differences that are too large, if more than half of them are.
-fn find_clock_error_ms(differences: impl Iterator<Item = i64> + Clone) -> Option<i64> {
-    let large = differences
-        .clone()
-        .filter(|ms| ms.unsigned_abs() >= MAX_CLOCK_ERROR_MS);
-    let is_majority = 2 * large.clone().count() > differences.count();
-    if !is_majority {
-        return None;
+    /// Whether this node leads, and too many committed entries wait to be applied.
+    pub(crate) fn is_lagging(&self) -> bool {
+        self.view.leads() && self.memory.is_lagging(self.ports.applied().index)
     }
-
-    large.min_by_key(|ms| ms.unsigned_abs())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_node_whose_clock_differs_from_most_peers_warns() {
-        let error = |differences: &[i64]| find_clock_error_ms(differences.iter().copied());
-        assert_eq!(error(&[]), None);
-        assert_eq!(error(&[3000, -3000]), None);
-        assert_eq!(error(&[4, 60_000]), None);
-        assert_eq!(error(&[-5010, -4990]), Some(-4990));
-        assert_eq!(error(&[5000]), Some(5000));
-    }
 
     #[actix::test]
     async fn a_leader_writes_a_reading_in_each_term_in_which_the_log_may_have_a_time_of_day() {

@@ -6,10 +6,8 @@
 //!   writes them.
 //! - After each event, the order is fixed: writes, committed entries, and then the commit index for idle followers.
 
-use std::sync::Arc;
-
 use raft_core::{
-    AppendEntries, Commit, Effect, Envelope, Input, LogId, LogIndex, Message, NodeId, OpenMessage,
+    AppendEntries, Commit, Effect, Envelope, Input, LogIndex, Message, NodeId, OpenMessage,
     Persist, Role, StepDownReason, Term,
 };
 use raft_net::Frame;
@@ -18,11 +16,9 @@ use raft_storage::ReadEntries;
 use crate::NodeFailure;
 use crate::group::Group;
 use crate::group::view::Lifecycle;
-use crate::group::view::log_clock::LogTime;
 use crate::group::view::ports::{Ports, Task, ToDelivery, WakeReason};
-use crate::ledger::{Request, SessionId};
 use crate::shared::link::Urgency;
-use crate::shared::message::{Apply, DigestReport, PeerDigest};
+use crate::shared::message::{Apply, DigestReport};
 use crate::shared::proposal::Proposed;
 
 impl<P: Ports> Group<P> {
@@ -145,20 +141,6 @@ impl<P: Ports> Group<P> {
         proposed
     }
 
-    /// Appends the [empty entry](crate::ledger::empty) that closes `session`.
-    pub(crate) fn write_empty_entry(&mut self, session: SessionId) -> Option<LogId> {
-        let request: Request = Request::Close { session };
-        let mut data = Vec::new();
-        request.encode_into(self.log_time_ms(), &mut data);
-
-        match self.append_requests(vec![data.into()])? {
-            Proposed::Appended {
-                first_index, term, ..
-            } => Some(LogId::new(term, first_index)),
-            _ => None,
-        }
-    }
-
     /// Handles a frame from a peer.
     pub(crate) fn handle_frame(&mut self, from: NodeId, frame: Frame) {
         match frame {
@@ -188,31 +170,6 @@ impl<P: Ports> Group<P> {
             }
             Frame::Manage { request, data } => self.handle_manage(from, request, &data),
             Frame::Managed { request, data } => self.handle_managed(from, request, &data),
-        }
-    }
-
-    /// Passes the digest of a peer's state to the applier. An announced digest asks all nodes for their own digests, so
-    /// only the leader may send one. If too many digests are queued, this one is dropped, and a later one takes its
-    /// place.
-    pub(crate) fn forward_digest(
-        &mut self,
-        from: NodeId,
-        index: LogIndex,
-        report: DigestReport,
-        announced: bool,
-    ) {
-        if (!announced || self.view.leader() == Some(from))
-            && !self.ignores_digests()
-            && let Some(peer) = self.view.peers.get(&from)
-            && let Ok(permit) = Arc::clone(&peer.digest_permits).try_acquire_owned()
-        {
-            self.ports.deliver(ToDelivery::Digest(PeerDigest {
-                from,
-                index,
-                report,
-                announced,
-                _permit: permit,
-            }));
         }
     }
 
@@ -262,24 +219,6 @@ impl<P: Ports> Group<P> {
 
         // A send error is ignored here, because the connection itself counts the frames that it drops.
         let _ = self.ports.send(&peer.link, Frame::Raft(message), urgency);
-    }
-
-    /// Whether this node leads, and too many committed entries wait to be applied.
-    pub(crate) fn is_lagging(&self) -> bool {
-        self.view.leads() && self.memory.is_lagging(self.ports.applied().index)
-    }
-
-    /// Returns the log time (the cluster's replicated clock) in milliseconds, which is the timestamp for new entries.
-    pub(crate) fn log_time_ms(&mut self) -> u64 {
-        let clock = &mut self.view.log_clock;
-        let now = self.view.now.instant;
-
-        // Advance the clock to the applied log time, because the last entries that an older release wrote can have
-        // lower timestamps than the entries before them.
-        let term = clock.read(now).term;
-        let ms = self.ports.applied().log_time_ms;
-        clock.adjust(LogTime { term, ms }, false, now);
-        clock.read(now).ms
     }
 
     /// Updates the group's shared state for a log write: records a truncation, and adjusts the log clock to the

@@ -10,14 +10,15 @@ use raft_net::{
 use raft_storage::{ReadEntries, StorageError};
 
 use crate::errors::SnapshotError;
-use crate::group::integrity::damage::{CheckPosition, DamagedPart};
-use crate::group::membership::joining::{Invitation, Reachability};
+use crate::group::integrity::damage::DamagedPart;
+use crate::group::membership::joining::Reachability;
 use crate::group::membership::leaving::LeaveResult;
 use crate::group::membership::requests::{Op, Requester};
 use crate::group::snapshots::shorten::ShortenReply;
 use crate::group::status::report::exchange::ReportCaller;
 use crate::group::view::messages::inquiry::{InquiryAnswer, JoinRequest};
-use crate::group::view::ports::AfterMetadataWrite;
+use crate::group::view::messages::invitation::Invitation;
+use crate::group::view::ports::{AfterMetadataWrite, CheckPosition};
 use crate::machine::disk::damage::StateError;
 use crate::machine::snapshot_file::WrittenSnapshot;
 use crate::members::{Invite, Leave};

@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use raft_core::Input;
+use raft_storage::StorageError;
 
+use crate::config::step::Step;
 use crate::group::view::Lifecycle;
-use crate::group::view::ports::{Ports, StopMode, Task};
+use crate::group::view::ports::{AfterMetadataWrite, Ports, StopMode, Task};
 use crate::group::{Group, StopResult as NodeEnding};
 use crate::message::reply::Reply;
 use crate::{MembershipError, NodeFailure, ProposeError, ReadError};
@@ -254,5 +256,38 @@ impl<P: Ports> Group<P> {
     /// Whether another node has become the leader.
     fn has_transferred_leadership(&self) -> bool {
         self.view.raft().is_none() || self.view.leader().is_some_and(|id| id != self.view.id)
+    }
+
+    /// Handles the result of writing the cluster id or the members to disk.
+    pub(crate) fn on_metadata_written(
+        &mut self,
+        then: AfterMetadataWrite,
+        result: Result<(), StorageError>,
+    ) {
+        match result {
+            Ok(()) => match then {
+                AfterMetadataWrite::StartRaft => self.start_protocol(),
+                AfterMetadataWrite::StopAsRemoved => self.stop_after_removal(),
+                AfterMetadataWrite::DoNothing => {}
+            },
+            Err(StorageError::Closed) => {}
+            Err(error) => self.fail(error.into()),
+        }
+    }
+
+    /// Stops the node, now that its removal is recorded on disk.
+    pub(crate) fn stop_after_removal(&mut self) {
+        self.view.config.steps.reach(Step::LeaveRecorded);
+        if self.view.raft().is_none() {
+            return; // The node has failed in the meantime.
+        }
+
+        if self.leave_state.is_requested() {
+            self.close_node(StopMode::Clean);
+        } else {
+            self.fail(NodeFailure::Removed {
+                cluster: self.view.cluster,
+            });
+        }
     }
 }

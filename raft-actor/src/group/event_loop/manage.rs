@@ -5,14 +5,11 @@
 use raft_core::NodeId;
 
 use crate::group::Group;
+use crate::group::view::messages::status_report::StatusReport;
+use crate::group::view::messages::{
+    COMPARISON_TAG, DIGEST_WITHOUT_VOTE_TAG, FORMATION_TAG, STATUS_REPORT_TAG, SUMMARY_TAG,
+};
 use crate::group::view::ports::Ports;
-
-/// The kinds 1 to 5 are [requests to the leader](crate::group::membership::requests) and their answers.
-pub(crate) const STATUS_REPORT_TAG: [u8; 2] = [1, 6];
-pub(crate) const SUMMARY_TAG: [u8; 2] = [1, 16];
-pub(crate) const COMPARISON_TAG: [u8; 2] = [1, 17];
-pub(crate) const DIGEST_WITHOUT_VOTE_TAG: [u8; 2] = [1, 18];
-pub(crate) const FORMATION_TAG: [u8; 2] = [1, 19];
 
 impl<P: Ports> Group<P> {
     pub(super) fn handle_manage(&mut self, from: NodeId, request: u64, data: &bytes::Bytes) {
@@ -30,6 +27,14 @@ impl<P: Ports> Group<P> {
         match data.first_chunk() {
             Some(&SUMMARY_TAG) => self.on_summary(from, data),
             _ => self.handle_answer_frame(from, request, data),
+        }
+    }
+
+    pub(crate) fn receive_report(&mut self, from: NodeId, data: &[u8]) {
+        if let Some((report, labels)) = StatusReport::decode(data) {
+            self.receive_labels(from, labels);
+            self.record_progress(from, &report);
+            self.handle_report(from, report);
         }
     }
 }

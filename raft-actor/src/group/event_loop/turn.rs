@@ -1,6 +1,6 @@
 //! A *turn*: the handling of one event, with the steps that precede and follow every event.
 
-use raft_core::{Commit, Input, NodeId, OpenMessage, Persist, Raft, WriteId};
+use raft_core::{Input, Raft};
 
 use crate::config::TICK;
 use crate::group::Group;
@@ -9,37 +9,6 @@ use crate::group::snapshots::incoming::SnapshotFilter;
 use crate::group::view::ports::{Ports, ToDelivery, WriteResults};
 use crate::group::view::tick_clock::ElapsedTicks;
 use crate::group::view::{Lifecycle, Now};
-use crate::shared::message::Apply;
-
-/// The writes and messages that are collected while one event is handled, and sent afterwards.
-#[derive(Default)]
-pub(crate) struct PendingOutput {
-    /// The peers to which entries were sent while the current event was handled.
-    pub(super) sent_entries_to: Vec<NodeId>,
-    pub(crate) writes: Vec<Persist>,
-    pub(crate) applies: Vec<Apply>,
-    /// Commit index notifications that are delayed until the current event has been handled, or until the next entries
-    /// are sent if more are expected soon.
-    pub(crate) delayed: Vec<(NodeId, OpenMessage)>,
-    /// The last durable write. It is cleared once the snapshots recorded by the durable writes have been handled.
-    last_durable_write: Option<WriteId>,
-}
-
-impl PendingOutput {
-    /// Discards the pending work for the disk and the applier.
-    pub(crate) fn clear(&mut self) {
-        self.writes.clear();
-        self.applies.clear();
-    }
-
-    /// Queues committed entries to be sent to the applier.
-    pub(crate) fn add_commit(&mut self, commit: Commit) {
-        match self.applies.last_mut() {
-            Some(Apply::Commits(commits)) => commits.push(commit),
-            _ => self.applies.push(Apply::Commits(vec![commit])),
-        }
-    }
-}
 
 impl<P: Ports> Group<P> {
     /// Handles an event. This is the only entry point of the group, except for [`read`](Self::read), which only queues

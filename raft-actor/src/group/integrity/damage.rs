@@ -19,26 +19,23 @@
 //! - Only applied entries are removed, by an ordinary compaction. So a repair does not change how the node votes.
 //! - Without a state machine, the log is the only data, and is never compacted because of damage.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_core::quorum::majority;
-use raft_core::{Input, LogId, LogIndex, ReadFailure, RequestId};
-use raft_storage::{ReadEntries, StorageError};
+use raft_core::{Input, LogId, LogIndex, ReadFailure};
+use raft_storage::StorageError;
 
-use crate::error::storage::READ_RETRY_DELAY;
 use crate::group::Group;
-use crate::group::serving::successor::Reason;
-use crate::group::view::ports::{Ports, Task};
-use crate::machine::snapshot_file::substitute_id;
+use crate::group::leadership::successor::Reason;
+use crate::group::view::ports::{CheckPosition, Ports, Task};
 use crate::monitoring::HealthWarning;
-use crate::shared::message::NewLogStart;
 
 /// The minimum time between two transfers of the leadership. The other nodes may be damaged too.
 const HANDOVER_INTERVAL: Duration = Duration::from_secs(10);
 /// After this time without a new snapshot, the node no longer claims that it is healing.
 const STALL_TIME: Duration = Duration::from_secs(10);
 /// For how long after a failed attempt to serve a follower the node assumes that the follower still waits.
-const FOLLOWER_WAIT_TIME: Duration = Duration::from_secs(2);
+pub(crate) const FOLLOWER_WAIT_TIME: Duration = Duration::from_secs(2);
 /// Before each pass, the background check pauses for the time that reading this many bytes would take.
 const REST_BYTES: u64 = 32 << 20;
 
@@ -49,117 +46,7 @@ pub(crate) enum DamagedPart {
     Snapshot(LogId),
 }
 
-/// The known damage of a node, and the progress of its background check. See the [module documentation](self).
-#[derive(Default)]
-pub(crate) struct Healing {
-    has_machine: bool,
-    pub(crate) database: crate::group::snapshots::damaged_database::DatabaseDamage,
-    log_through: Option<LogIndex>,
-    snapshot: Option<LogIndex>,
-    /// The substitute for the damaged snapshot, once it is written.
-    pub(crate) substitute: Option<LogId>,
-    /// Until this time, a follower is assumed to wait for a new snapshot.
-    follower_waits_until: Option<Instant>,
-    found_at: Option<Instant>,
-    /// How many passes of the check have ended since damage was last found. Only the second pass has certainly read
-    /// everything again.
-    clean_passes: u32,
-    /// The reads that Raft waits for, and when they are repeated.
-    failed_reads: Vec<(Option<RequestId>, ReadEntries)>,
-    retry_at: Option<Instant>,
-    next_handover_at: Option<Instant>,
-    pub(crate) warning: Option<HealthWarning>,
-    /// When and where the background check continues. `None` while the check is reading, or if it is turned off.
-    next_check: Option<(Instant, Option<CheckPosition>)>,
-    pub(crate) checked_at: Option<Instant>,
-}
-
-impl Healing {
-    pub(crate) fn new(has_machine: bool) -> Self {
-        Self {
-            has_machine,
-            ..Self::default()
-        }
-    }
-
-    pub(crate) fn is_damaged(&self) -> bool {
-        self.log_through.is_some() || self.snapshot.is_some()
-    }
-
-    /// The index through which the log is compacted as soon as a snapshot covers it.
-    pub(crate) fn compaction_target(&self) -> Option<LogIndex> {
-        if self.has_machine {
-            self.log_through
-        } else {
-            None
-        }
-    }
-
-    /// If a new snapshot would repair damage, returns the index that the snapshot must cover. While a follower waits
-    /// for the snapshot, this index is at most `applied`, because the commit of later entries may depend on that
-    /// follower.
-    pub(crate) fn snapshot_target(&self, applied: LogIndex, now: Instant) -> Option<LogIndex> {
-        let target = self.compaction_target().max(self.snapshot)?;
-        if self.is_follower_waiting(now) {
-            Some(target.min(applied))
-        } else {
-            Some(target)
-        }
-    }
-
-    pub(crate) fn is_follower_waiting(&self, now: Instant) -> bool {
-        self.is_damaged() && self.follower_waits_until.is_some_and(|until| now < until)
-    }
-
-    /// Whether the snapshot at `index` is damaged, and has no substitute yet.
-    pub(crate) fn needs_substitute(&self, index: LogIndex) -> bool {
-        self.snapshot == Some(index) && self.substitute != Some(substitute_id(index))
-    }
-
-    /// Returns the file to send for the snapshot that ends at `last`, or `None` if the follower has to wait for one.
-    pub(crate) fn file_to_send(&mut self, last: LogId, now: Instant) -> Option<LogId> {
-        if self.needs_substitute(last.index) {
-            self.follower_waits_until = Some(now + FOLLOWER_WAIT_TIME);
-            return None;
-        }
-
-        let substitute = self.substitute.filter(|it| it.index == last.index);
-        Some(substitute.unwrap_or(last))
-    }
-
-    /// Forgets the damage in the entries and the snapshot that a new durable snapshot has replaced.
-    pub(crate) fn on_snapshot_recorded(&mut self, log: &NewLogStart) {
-        let was_damaged = self.is_damaged();
-        if self.log_through.is_some_and(|through| through < log.first) {
-            self.log_through = None;
-        }
-        if self.snapshot.is_some_and(|last| last < log.snapshot.index) {
-            self.snapshot = None;
-        }
-
-        if was_damaged && !self.is_damaged() {
-            let NewLogStart { first, snapshot } = log;
-            tracing::info!(%first, %snapshot, "repaired the damage with a new snapshot: no data was lost");
-        }
-    }
-
-    pub(crate) fn on_read_failed(
-        &mut self,
-        request: Option<RequestId>,
-        read: ReadEntries,
-        now: Instant,
-    ) {
-        self.failed_reads.push((request, read));
-        self.retry_at.get_or_insert(now + READ_RETRY_DELAY);
-    }
-}
-
 impl<P: Ports> Group<P> {
-    /// Whether the log, the snapshot or the database is known to be damaged.
-    pub(crate) fn is_damaged(&self) -> bool {
-        self.healing.is_damaged() || self.is_database_damaged()
-    }
-
     pub(crate) fn on_damage_found(&mut self, part: &DamagedPart, error: &StorageError) {
         let Some(raft) = self.view.life.running() else {
             return;
@@ -326,18 +213,5 @@ impl<P: Ports> Group<P> {
                 tracing::info!("the log is readable again");
             }
         }
-    }
-}
-
-/// Where a pass of the background check continues. It reads the snapshot first, and then the log.
-#[derive(Clone, Copy)]
-pub(crate) enum CheckPosition {
-    Snapshot { last: LogId, chunk: u64 },
-    Log(u64),
-}
-
-impl CheckPosition {
-    pub(crate) fn start(snapshot: Option<LogId>) -> Self {
-        snapshot.map_or(Self::Log(0), |last| Self::Snapshot { last, chunk: 0 })
     }
 }

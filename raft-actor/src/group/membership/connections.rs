@@ -7,10 +7,11 @@ use raft_net::{DisconnectReason, PeerEvent, Refusal};
 
 use crate::NodeFailure;
 use crate::group::Group;
+use crate::group::view::Lifecycle;
 use crate::group::view::departure::PeerExitDetector;
 use crate::group::view::members::ConfigurationStatus;
+use crate::group::view::peer::Peer;
 use crate::group::view::ports::Ports;
-use crate::group::view::{Lifecycle, Peer};
 use crate::shared::link::Link;
 
 impl<P: Ports> Group<P> {

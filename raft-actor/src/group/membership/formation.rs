@@ -21,10 +21,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::NodeFailure;
 use crate::group::Group;
-use crate::group::event_loop::manage::FORMATION_TAG;
+use crate::group::view::Lifecycle;
 use crate::group::view::members::initial_configuration;
+use crate::group::view::messages::FORMATION_TAG;
+use crate::group::view::peer::Peer;
 use crate::group::view::ports::{AfterMetadataWrite, Ports, Task};
-use crate::group::view::{Lifecycle, Peer};
 use crate::shared::link::Link;
 
 /// The version of the encoding of [`ClusterFormation`].
@@ -85,52 +86,6 @@ impl ClusterFormation {
                 .map(|(id, folder)| (NodeId(id), Incarnation(number(folder))))
                 .collect(),
         })
-    }
-}
-
-/// The state of a cluster that is forming: the peers that have sent their data folder ids so far.
-#[derive(Debug)]
-pub(crate) struct FormationState {
-    listed_nodes: Vec<NodeId>,
-    data_folder_ids: BTreeMap<NodeId, Incarnation>,
-    /// Whether the list of data folder ids is being written to disk, which starts once all peers have answered.
-    pub(crate) is_saving: bool,
-}
-
-impl FormationState {
-    pub(crate) fn new(own: NodeId, incarnation: Incarnation, listed_nodes: Vec<NodeId>) -> Self {
-        Self {
-            listed_nodes,
-            data_folder_ids: BTreeMap::from([(own, incarnation)]),
-            is_saving: false,
-        }
-    }
-
-    /// Records a peer's data folder id. If the peer later answers with another id, the later one wins.
-    pub(crate) fn add_peer(&mut self, peer: NodeId, incarnation: Incarnation) {
-        if !self.is_saving {
-            self.data_folder_ids.insert(peer, incarnation);
-        }
-    }
-
-    /// Forgets the data folder id of a peer that refuses this node, or that disconnected before all peers had answered.
-    pub(crate) fn remove_peer(&mut self, peer: NodeId) {
-        if !self.is_saving {
-            self.data_folder_ids.remove(&peer);
-        }
-    }
-
-    pub(crate) fn missing_peers(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.listed_nodes
-            .iter()
-            .copied()
-            .filter(|id| !self.data_folder_ids.contains_key(id))
-    }
-
-    /// Returns the ids of all data folders, or `None` until every peer has answered.
-    pub(crate) fn folder_ids(&self) -> Option<BTreeMap<NodeId, Incarnation>> {
-        let is_complete = self.missing_peers().next().is_none();
-        is_complete.then(|| self.data_folder_ids.clone())
     }
 }
 
@@ -245,7 +200,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Starts Raft, now that the list of members is durable. From now on, this node votes and acknowledges entries.
-    fn start_protocol(&mut self) {
+    pub(crate) fn start_protocol(&mut self) {
         let Lifecycle::Forming {
             recovered, cluster, ..
         } = &mut self.view.life
@@ -266,23 +221,6 @@ impl<P: Ports> Group<P> {
                 self.pending_reads.restart_timeouts(now);
             }
             Err(failure) => self.fail(failure),
-        }
-    }
-
-    /// Handles the result of writing the cluster id or the members to disk.
-    pub(crate) fn on_metadata_written(
-        &mut self,
-        then: AfterMetadataWrite,
-        result: Result<(), StorageError>,
-    ) {
-        match result {
-            Ok(()) => match then {
-                AfterMetadataWrite::StartRaft => self.start_protocol(),
-                AfterMetadataWrite::StopAsRemoved => self.stop_after_removal(),
-                AfterMetadataWrite::DoNothing => {}
-            },
-            Err(StorageError::Closed) => {}
-            Err(error) => self.fail(error.into()),
         }
     }
 
@@ -395,6 +333,7 @@ pub(crate) fn create_protocol(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::group::view::members::FormationState;
 
     #[test]
     fn cluster_formation_encoding_round_trips() {

@@ -22,16 +22,16 @@ use raft_core::quorum::majority;
 use raft_net::Refusal;
 use raft_storage::MetadataUpdate;
 
+use crate::MembershipError;
 use crate::config::step::Step;
 use crate::group::Group;
 use crate::group::commands::proposals::queue::MAX_TIMEOUT;
 use crate::group::membership::requests::{Op, Requester, Response};
-use crate::group::view::ports::{AfterMetadataWrite, Ports, StopMode, Task};
+use crate::group::view::ports::{AfterMetadataWrite, Ports, Task};
 use crate::group::view::{GroupView, Lifecycle};
 use crate::members::Leave;
 use crate::message::change::DEFAULT_TIMEOUT;
 use crate::message::reply::Reply;
-use crate::{MembershipError, NodeFailure};
 
 /// How long the node waits for earlier proposals to be committed before it requests its removal.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -207,22 +207,6 @@ impl<P: Ports> Group<P> {
             update,
             then: AfterMetadataWrite::StopAsRemoved,
         });
-    }
-
-    /// Stops the node, now that its removal is recorded on disk.
-    pub(crate) fn stop_after_removal(&mut self) {
-        self.view.config.steps.reach(Step::LeaveRecorded);
-        if self.view.raft().is_none() {
-            return; // The node has failed in the meantime.
-        }
-
-        if self.leave_state.is_requested() {
-            self.close_node(StopMode::Clean);
-        } else {
-            self.fail(NodeFailure::Removed {
-                cluster: self.view.cluster,
-            });
-        }
     }
 }
 

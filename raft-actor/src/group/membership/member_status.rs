@@ -7,14 +7,13 @@ use raft_core::{NodeId, PeerState, Role, Status};
 
 use crate::group::membership::tolerance::compute_tolerance;
 use crate::group::view::GroupView;
+use crate::group::view::messages::truncate_reason;
 use crate::members::{MemberRole, MemberStatus, Members};
 use crate::message::status::{FailureTolerance, UnhealthyReason};
 use crate::shared::link::Link;
 
 /// A node that lacks more entries than this is unhealthy. A busy cluster commits this many in a fraction of a second.
 const MAX_MISSING_ENTRIES: u64 = 10_000;
-/// The maximum length of the text that describes a problem with a peer, in bytes.
-pub(crate) const MAX_REASON_BYTES: usize = 200;
 
 impl<L: Link> GroupView<L> {
     /// Returns why node `id` is unhealthy, or `None` if it is healthy. `status` is this leader's Raft status.
@@ -167,17 +166,6 @@ impl<L: Link> GroupView<L> {
     }
 }
 
-/// The longest prefix of `text` that fits into [`MAX_REASON_BYTES`].
-pub(crate) fn truncate_reason(text: &str) -> &str {
-    let end = text
-        .char_indices()
-        .map(|(at, char)| at + char.len_utf8())
-        .take_while(|end| *end <= MAX_REASON_BYTES)
-        .last()
-        .unwrap_or(0);
-    &text[..end]
-}
-
 /// The role of `id`, if it is a member. `rounds` is `Some` while the member is catching up.
 fn role(configuration: &Configuration, id: NodeId, rounds: Option<u32>) -> Option<MemberRole> {
     if let Some(rounds) = rounds
@@ -198,6 +186,7 @@ fn role(configuration: &Configuration, id: NodeId, rounds: Option<u32>) -> Optio
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::group::view::messages::MAX_REASON_BYTES;
 
     #[test]
     fn long_texts_are_truncated_at_a_character_boundary() {

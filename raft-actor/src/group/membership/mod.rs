@@ -11,6 +11,7 @@ pub(crate) mod joining;
 pub(crate) mod leaving;
 pub(crate) mod member_status;
 pub(crate) mod only_voter;
+pub(crate) mod ranking;
 pub(crate) mod requests;
 pub(crate) mod tolerance;
 

@@ -23,13 +23,11 @@ use raft_net::Frame;
 use super::changes::{Action, Origin, QUEUE_TIMEOUT, RequestFailure, RequestResult};
 use crate::MembershipError;
 use crate::config::step::Step;
-use crate::errors::CodecError;
 use crate::group::Group;
 use crate::group::commands::proposals::queue::MAX_TIMEOUT;
 use crate::group::view::Lifecycle;
 use crate::group::view::ports::Ports;
 use crate::members::{Members, MembershipChanged};
-use crate::shared::link::Urgency;
 
 /// The maximum number of this node's requests that wait for an answer.
 const MAX_PENDING_REQUESTS: usize = 64;
@@ -215,29 +213,6 @@ impl<P: Ports> Group<P> {
 
         for (number, result) in ended {
             self.finish_pending_request(number, result);
-        }
-    }
-
-    /// Sends a frame to a peer. Returns `false` if this is not possible at the moment.
-    pub(crate) fn send_encoded(
-        &mut self,
-        to: NodeId,
-        frame: impl FnOnce(Bytes) -> Frame,
-        data: Result<Bytes, CodecError>,
-    ) -> bool {
-        let Some(peer) = self.view.peers.get(&to).filter(|peer| peer.connected) else {
-            return false;
-        };
-
-        match data {
-            Ok(data) => self
-                .ports
-                .send(&peer.link, frame(data), Urgency::Batched)
-                .is_ok(),
-            Err(error) => {
-                tracing::error!(peer = %to, "cannot send a request or its answer: {error}");
-                false
-            }
         }
     }
 

@@ -14,6 +14,7 @@
 pub(crate) mod checkpoints;
 pub(crate) mod damaged_database;
 mod due;
+pub(crate) mod healing;
 pub(crate) mod incoming;
 pub(crate) mod margin;
 pub(crate) mod pace;
@@ -40,7 +41,7 @@ use crate::machine::disk::damage::{Damage, StateError};
 use crate::machine::snapshot_file::{CapturedState, SnapshotKind, WrittenSnapshot, substitute_id};
 use crate::message::reply::Reply;
 use crate::metrics::SnapshotEvent;
-use crate::monitoring::HealthWarning;
+use crate::monitoring::{HealthWarning, HistoryKind};
 use crate::shared::log_sizes::MIB;
 use crate::shared::message::NewLogStart;
 
@@ -538,6 +539,17 @@ impl<P: Ports> Group<P> {
             self.healing.on_snapshot_recorded(&begins);
             self.ports.deliver(ToDelivery::NewLogStart(begins));
         }
+    }
+
+    pub(crate) fn record_snapshot_taken(&mut self, last: LogId, took: Duration) {
+        let cause = format!("it covers the log up to entry {}", last.index);
+        let began = self.view.now.instant.checked_sub(took);
+        let kind = if self.snapshots.is_taking_checkpoint() {
+            HistoryKind::CheckpointTaken
+        } else {
+            HistoryKind::SnapshotTaken
+        };
+        self.record(kind, self.view.id, &cause, began);
     }
 }
 

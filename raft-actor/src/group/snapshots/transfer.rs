@@ -11,6 +11,7 @@ use crate::group::view::ports::{Ports, Task};
 use crate::machine::snapshot_file::SnapshotKind;
 use crate::message::reply::Reply;
 use crate::metrics::SnapshotEvent;
+use crate::monitoring::HistoryKind;
 use crate::shared::link::Link;
 
 impl SnapshotSchedule {
@@ -145,5 +146,15 @@ impl<P: Ports> Group<P> {
             self.remove_if_unused(last);
         }
         reply.send(is_used);
+    }
+
+    pub(crate) fn record_snapshot_installed(&mut self, from: NodeId) {
+        let cause = if self.view.integrity.gives_snapshots() {
+            format!("node {from} no longer had the missing entries")
+        } else {
+            format!("the state of node {from} replaces the outvoted one")
+        };
+        let began = self.reporter.snapshot_progress.began();
+        self.record(HistoryKind::SnapshotInstalled, self.view.id, &cause, began);
     }
 }

@@ -1,6 +1,6 @@
 //! Labels: short texts that each member publishes, such as the address of its own service.
 //!
-//! A node appends its labels to every [status report](crate::group::serving::StatusReport). So they need no message of their
+//! A node appends its labels to every [status report](crate::group::view::serving::StatusReport). So they need no message of their
 //! own, and a lost copy does not matter.
 //!
 //! Invariants:

@@ -9,7 +9,8 @@ use raft_core::membership::Configuration;
 use raft_core::quorum::majority;
 
 use crate::group::status::mismatch::Mismatch;
-use crate::group::view::{GroupView, Lifecycle, Peer};
+use crate::group::view::peer::Peer;
+use crate::group::view::{GroupView, Lifecycle};
 use crate::message::missing_leader::{MissingLeader, MissingVoter};
 use crate::message::shell::shell_word;
 use crate::shared::link::Link;

@@ -14,12 +14,14 @@ use tracing::Span;
 
 use crate::NodeFailure;
 use crate::group::Group;
-use crate::group::serving::LeaderState;
 use crate::group::view::Lifecycle;
 use crate::group::view::ports::{Ports, Task};
+use crate::group::view::serving::LeaderState;
 use crate::message::missing_leader::MissingLeader;
 use crate::metrics::{NodeMetrics, Registry, SnapshotEvent};
-use crate::monitoring::{Health, HealthWarning, NodeStatus, NodeView, NotReady, Phase};
+use crate::monitoring::{
+    Health, HealthWarning, HistoryKind, NodeStatus, NodeView, NotReady, Phase,
+};
 use crate::shared::link::Link;
 
 /// How often the health is checked, and gauges are updated.
@@ -30,7 +32,7 @@ pub(crate) struct PublishedState {
     view: watch::Sender<NodeView>,
     pub(crate) leader_state: watch::Sender<LeaderState>,
     pub(crate) labels: watch::Sender<crate::members::ClusterLabels>,
-    /// Why the node cannot [serve](crate::group::serving), if that is so.
+    /// Why the node cannot [serve](crate::group::view::serving), if that is so.
     cannot_serve: RefCell<Option<NotReady>>,
     pub(crate) missing_leader: RefCell<Option<MissingLeader>>,
     /// All warnings of the node, as [`health`](super::health) has collected them.
@@ -368,6 +370,45 @@ impl<P: Ports> Group<P> {
             members,
             tolerance: self.view.failure_tolerance(),
             proposals_waiting: self.queue.waiting_count(),
+        }
+    }
+
+    /// Records how the members have changed. A node that joins skips the changes from before it was added.
+    pub(crate) fn record_members(&mut self) {
+        let known = &mut self.reporter.history.configuration;
+        let new = match self.view.raft().map(Raft::configuration) {
+            Some(new) if !new.is_joint() && *new != *known => new.clone(),
+            _ => return,
+        };
+        let old = std::mem::replace(known, new.clone());
+
+        // Two nodes that have become learners no longer send each other progress reports.
+        for peer in self.view.peers.values_mut() {
+            peer.record.progress_at = None;
+            peer.record.replication = None;
+        }
+
+        if !old.contains(self.view.id) {
+            return;
+        }
+
+        self.report_replacements(&old, &new);
+        for id in &old.members() | &new.members() {
+            let priority = new.priority(id);
+            let change = match (old.votes(id), new.votes(id)) {
+                _ if !new.contains(id) => "was removed",
+                (_, false) if !old.contains(id) => "joined as a learner",
+                (false, true) => "became a voter",
+                (true, false) => "became a learner",
+                _ if old.priority(id) != priority => &format!("has the priority {priority}"),
+                _ => continue,
+            };
+            self.record(
+                HistoryKind::MemberChanged,
+                id,
+                &format!("node {id} {change}"),
+                None,
+            );
         }
     }
 }

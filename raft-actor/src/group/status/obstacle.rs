@@ -6,36 +6,13 @@
 
 use std::time::Duration;
 
-use raft_core::LogIndex;
-use serde::{Deserialize, Serialize};
-
 use crate::group::Group;
+use crate::group::view::messages::summary::Obstacle;
 use crate::group::view::ports::Ports;
 use crate::monitoring::HealthWarning;
 
 /// How long the state machine can be blocked before the node warns.
 const MAX_BLOCKED_TIME: Duration = Duration::from_secs(10);
-
-/// Why a node does not serve. Nodes send this to each other, and ignore a variant that they do not know.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Obstacle {
-    /// The applier cannot begin a transaction.
-    DatabaseLocked,
-    /// The applier's thread is blocked, by the entry `index` if there is one.
-    Blocked {
-        index: Option<LogIndex>,
-        duration: Duration,
-    },
-    /// The applier is restoring a snapshot.
-    Restoring { duration: Duration },
-    /// The disk of the log has not finished a write.
-    DiskStuck { duration: Duration },
-    /// The applier is adding checksums to the database.
-    Converting,
-    /// The state is [in doubt](crate::group::integrity::compare).
-    InDoubt,
-}
 
 impl<P: Ports> Group<P> {
     pub(crate) fn obstacle(&self) -> Option<Obstacle> {

@@ -6,13 +6,14 @@
 //! - Each kind has its own limit, so frequent snapshots or an unstable connection do not displace the elections.
 //! - A term has one election. The winner's record replaces this node's, because the winner knows why it campaigned.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Instant, SystemTime};
 
 use raft_core::membership::Configuration;
-use raft_core::{DurableMessage, LogId, Message, NodeId, OpenMessage, Raft, StepDownReason, Term};
+use raft_core::{DurableMessage, Message, NodeId, OpenMessage, Raft, StepDownReason, Term};
 
 use crate::group::Group;
-use crate::group::view::messages::summary::{MAX_SHARED_EVENTS, SharedEvent, clean_text};
+use crate::group::view::messages::clean_text;
+use crate::group::view::messages::summary::{MAX_SHARED_EVENTS, SharedEvent};
 use crate::group::view::ports::Ports;
 use crate::message::report::{HistoryEvent, HistoryKind};
 use HistoryKind::*;
@@ -44,7 +45,7 @@ pub(crate) struct History {
     /// The last term whose election a leader has requested.
     transfer_term: Term,
     /// The last configuration that was not joint.
-    configuration: Configuration,
+    pub(crate) configuration: Configuration,
 }
 
 impl History {
@@ -239,40 +240,6 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Records how the members have changed. A node that joins skips the changes from before it was added.
-    pub(crate) fn record_members(&mut self) {
-        let known = &mut self.reporter.history.configuration;
-        let new = match self.view.raft().map(Raft::configuration) {
-            Some(new) if !new.is_joint() && *new != *known => new.clone(),
-            _ => return,
-        };
-        let old = std::mem::replace(known, new.clone());
-
-        // Two nodes that have become learners no longer send each other progress reports.
-        for peer in self.view.peers.values_mut() {
-            peer.record.progress_at = None;
-            peer.record.replication = None;
-        }
-
-        if !old.contains(self.view.id) {
-            return;
-        }
-
-        self.report_replacements(&old, &new);
-        for id in &old.members() | &new.members() {
-            let priority = new.priority(id);
-            let change = match (old.votes(id), new.votes(id)) {
-                _ if !new.contains(id) => "was removed",
-                (_, false) if !old.contains(id) => "joined as a learner",
-                (false, true) => "became a voter",
-                (true, false) => "became a learner",
-                _ if old.priority(id) != priority => &format!("has the priority {priority}"),
-                _ => continue,
-            };
-            self.record(MemberChanged, id, &format!("node {id} {change}"), None);
-        }
-    }
-
     pub(crate) fn record_version_switch(&mut self, to: crate::ledger::Versions) {
         self.record(
             VersionSwitched,
@@ -280,26 +247,5 @@ impl<P: Ports> Group<P> {
             &format!("all members support {to}"),
             None,
         );
-    }
-
-    pub(crate) fn record_snapshot_taken(&mut self, last: LogId, took: Duration) {
-        let cause = format!("it covers the log up to entry {}", last.index);
-        let began = self.view.now.instant.checked_sub(took);
-        let kind = if self.snapshots.is_taking_checkpoint() {
-            CheckpointTaken
-        } else {
-            SnapshotTaken
-        };
-        self.record(kind, self.view.id, &cause, began);
-    }
-
-    pub(crate) fn record_snapshot_installed(&mut self, from: NodeId) {
-        let cause = if self.view.integrity.gives_snapshots() {
-            format!("node {from} no longer had the missing entries")
-        } else {
-            format!("the state of node {from} replaces the outvoted one")
-        };
-        let began = self.reporter.snapshot_progress.began();
-        self.record(SnapshotInstalled, self.view.id, &cause, began);
     }
 }

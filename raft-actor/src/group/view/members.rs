@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::membership::{Configuration, Member};
-use raft_core::{LogIndex, NodeId, Raft};
+use raft_core::{Incarnation, LogIndex, NodeId, Raft};
 use raft_net::{KnownMember, TlsName};
 
 /// What this node knows about the members of its cluster.
@@ -132,5 +132,51 @@ pub(crate) fn add_configured_addresses(
         {
             about.address.clone_from(address);
         }
+    }
+}
+
+/// The state of a cluster that is forming: the peers that have sent their data folder ids so far.
+#[derive(Debug)]
+pub(crate) struct FormationState {
+    pub(crate) listed_nodes: Vec<NodeId>,
+    pub(crate) data_folder_ids: BTreeMap<NodeId, Incarnation>,
+    /// Whether the list of data folder ids is being written to disk, which starts once all peers have answered.
+    pub(crate) is_saving: bool,
+}
+
+impl FormationState {
+    pub(crate) fn new(own: NodeId, incarnation: Incarnation, listed_nodes: Vec<NodeId>) -> Self {
+        Self {
+            listed_nodes,
+            data_folder_ids: BTreeMap::from([(own, incarnation)]),
+            is_saving: false,
+        }
+    }
+
+    /// Records a peer's data folder id. If the peer later answers with another id, the later one wins.
+    pub(crate) fn add_peer(&mut self, peer: NodeId, incarnation: Incarnation) {
+        if !self.is_saving {
+            self.data_folder_ids.insert(peer, incarnation);
+        }
+    }
+
+    /// Forgets the data folder id of a peer that refuses this node, or that disconnected before all peers had answered.
+    pub(crate) fn remove_peer(&mut self, peer: NodeId) {
+        if !self.is_saving {
+            self.data_folder_ids.remove(&peer);
+        }
+    }
+
+    pub(crate) fn missing_peers(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.listed_nodes
+            .iter()
+            .copied()
+            .filter(|id| !self.data_folder_ids.contains_key(id))
+    }
+
+    /// Returns the ids of all data folders, or `None` until every peer has answered.
+    pub(crate) fn folder_ids(&self) -> Option<BTreeMap<NodeId, Incarnation>> {
+        let is_complete = self.missing_peers().next().is_none();
+        is_complete.then(|| self.data_folder_ids.clone())
     }
 }

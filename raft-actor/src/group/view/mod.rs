@@ -6,9 +6,12 @@ pub(crate) mod log_clock;
 pub(crate) mod members;
 pub(crate) mod messages;
 pub(crate) mod notes;
+pub(crate) mod outbox;
+pub(crate) mod peer;
 pub(crate) mod ports;
 pub(crate) mod refused;
 pub(crate) mod replication;
+pub(crate) mod serving;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod tick_clock;
@@ -18,17 +21,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use raft_core::{ClusterId, Incarnation, LogId, NodeId, Raft, Recovered, Role};
-use raft_net::{Abilities, Refusal};
-use tokio::sync::Semaphore;
+use raft_net::Abilities;
 
 use crate::config::TICK;
-use crate::group::membership::formation::FormationState;
-use crate::group::serving::{PeerReportState, Serving};
 use crate::group::snapshots::space::SpaceMonitor;
-use crate::group::status::report::exchange::PeerRecord;
-use crate::group::view::departure::PeerExitDetector;
 use crate::group::view::log_clock::LogClock;
-use crate::group::view::members::KnownMembers;
+use crate::group::view::members::{FormationState, KnownMembers};
+use crate::group::view::peer::Peer;
+use crate::group::view::serving::Serving;
 use crate::shared::integrity::Integrity;
 use crate::shared::link::Link;
 use crate::{Config, NodeFailure};
@@ -104,38 +104,6 @@ pub(crate) enum Lifecycle {
     },
 }
 
-/// A peer as this node sees it.
-pub(crate) struct Peer<L> {
-    pub(crate) link: L,
-    /// Whether the peer does not appear in this node's log yet. Such a peer is removed when it disconnects.
-    pub(crate) is_provisional: bool,
-    pub(crate) connected: bool,
-    /// The features and versions that the peer supports, according to its last handshake. Empty until the peer
-    /// [is introduced](Self::is_introduced).
-    pub(crate) abilities: Abilities,
-    pub(crate) reported: Option<PeerReportState>,
-    /// The evidence that the peer's process has ended.
-    pub(crate) exit_detector: PeerExitDetector,
-    /// Why the peer is not connected.
-    pub(crate) disconnect_reason: Option<String>,
-    /// Why the last attempt to connect was refused, by the peer or by this node.
-    pub(crate) refusal: Option<Refusal>,
-    /// Whether the last attempt to connect has found that nothing listens at the peer's previous address.
-    pub(crate) is_port_closed: bool,
-    /// Whether the peer refuses this node permanently.
-    pub(crate) refuses: bool,
-    /// Whether the peer refuses this node because this node was removed from the cluster.
-    pub(crate) reports_removal: bool,
-    /// Limits how many of the peer's digests (hashes of applied results) wait to be compared, to
-    /// [`MAX_PENDING_DIGESTS`].
-    pub(crate) digest_permits: Arc<Semaphore>,
-    pub(crate) record: PeerRecord,
-}
-
-/// The maximum number of digests (hashes of applied results) per peer that wait to be compared. A peer sends ten per
-/// second.
-pub(crate) const MAX_PENDING_DIGESTS: usize = 16;
-
 impl Lifecycle {
     /// Returns the Raft instance if it is running.
     pub(crate) fn raft(&self) -> Option<&Raft> {
@@ -156,31 +124,6 @@ impl Lifecycle {
     /// Whether the node has failed or is stopping its components.
     pub(crate) fn has_ended(&self) -> bool {
         matches!(self, Self::Closing | Self::Failed { .. })
-    }
-}
-
-impl<L> Peer<L> {
-    pub(crate) fn new(link: L) -> Self {
-        Self {
-            link,
-            is_provisional: false,
-            connected: false,
-            abilities: Abilities::default(),
-            reported: None,
-            exit_detector: PeerExitDetector::default(),
-            disconnect_reason: None,
-            refusal: None,
-            is_port_closed: false,
-            refuses: false,
-            reports_removal: false,
-            digest_permits: Arc::new(Semaphore::new(MAX_PENDING_DIGESTS)),
-            record: PeerRecord::default(),
-        }
-    }
-
-    /// Whether the peer has completed a handshake with this process, in either direction. It may have disconnected since.
-    pub(crate) fn is_introduced(&self) -> bool {
-        self.abilities.has(Abilities::REQUIRED)
     }
 }
 

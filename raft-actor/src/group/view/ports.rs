@@ -18,9 +18,8 @@ use raft_core::{
 use raft_net::{Abilities, Claim, Frame, LocalNode, PeerCertificate};
 use raft_storage::{MetadataUpdate, ReadEntries, StorageError};
 
-use crate::group::integrity::damage::CheckPosition;
-use crate::group::membership::joining::Invitation;
 use crate::group::view::messages::inquiry::JoinRequest;
+use crate::group::view::messages::invitation::Invitation;
 use crate::ledger::ApplyProgress;
 use crate::machine::snapshot_file::CapturedState;
 use crate::shared::link::{Link, SendFailure, Urgency};
@@ -176,4 +175,17 @@ pub(crate) enum StopMode {
     Clean,
     /// The subscriptions end at once, because the node has failed, or a test has killed it.
     Abrupt,
+}
+
+/// Where a pass of the background check continues. It reads the snapshot first, and then the log.
+#[derive(Clone, Copy)]
+pub(crate) enum CheckPosition {
+    Snapshot { last: LogId, chunk: u64 },
+    Log(u64),
+}
+
+impl CheckPosition {
+    pub(crate) fn start(snapshot: Option<LogId>) -> Self {
+        snapshot.map_or(Self::Log(0), |last| Self::Snapshot { last, chunk: 0 })
+    }
 }

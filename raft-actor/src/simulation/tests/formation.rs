@@ -4,9 +4,10 @@ use raft_core::Incarnation;
 
 use super::cluster::Cluster;
 use super::*;
-use crate::group::event_loop::manage::FORMATION_TAG;
-use crate::group::membership::formation::{ClusterFormation, FormationState};
+use crate::group::membership::formation::ClusterFormation;
 use crate::group::view::Lifecycle;
+use crate::group::view::members::FormationState;
+use crate::group::view::messages::FORMATION_TAG;
 use crate::monitoring::Phase;
 
 /// Starts three nodes, and returns before the first election. Nodes 1 and 2 have then recorded the first members.

@@ -144,8 +144,8 @@ mod tests {
     use raft_core::membership::{Change, MemberChange};
 
     use super::*;
-    use crate::group::serving::StatusReport;
-    use crate::group::view::Peer;
+    use crate::group::view::messages::status_report::StatusReport;
+    use crate::group::view::peer::Peer;
     use crate::group::view::tests::{View, cluster_views};
     use crate::shared::proposal::{Budget, ReplyTo, Waiter};
 

@@ -14,6 +14,7 @@
 //!   comparisons. The [note](raft_storage::notes) that marks it as a copy is durable before the snapshot is.
 
 mod doubt;
+mod exchange;
 mod findings;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzz;
@@ -32,8 +33,8 @@ pub(crate) use self::request::CompareReply;
 use crate::comparison::PartHash;
 use crate::group::Group;
 use crate::group::snapshots::rebuild;
+use crate::group::view::messages::clean_text;
 use crate::group::view::messages::replica_status::ReplicaStatus;
-use crate::group::view::messages::summary::clean_text;
 use crate::group::view::ports::{Ports, Task};
 use crate::machine::fingerprint::Parts;
 use crate::message::compare::Comparison;

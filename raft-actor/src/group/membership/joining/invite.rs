@@ -1,15 +1,12 @@
 //! Invitations: a new node waits at an address, and a member sends it the addresses of the cluster to join.
 
-use std::time::{Duration, Instant};
-
-use raft_core::{Incarnation, NodeId};
-use raft_net::{DialError, DisconnectReason, InquiryError};
+use raft_core::NodeId;
 
 use crate::MembershipError;
 use crate::group::Group;
-use crate::group::commands::proposals::queue::MAX_TIMEOUT;
 use crate::group::view::GroupView;
 use crate::group::view::messages::inquiry::{self, InquiryAnswer, InquiryRequest, MAX_ADDRESSES};
+use crate::group::view::messages::invitation::Invitation;
 use crate::group::view::ports::{Ports, Task};
 use crate::members::Invite;
 use crate::message::reply::Reply;
@@ -20,48 +17,6 @@ const MAX_INVITATIONS: usize = 64;
 /// The nodes that this node has invited and that are not members yet.
 #[derive(Default)]
 pub(crate) struct Invitations(Vec<Invitation>);
-
-/// A node that was invited, and the caller that waits until it is a member.
-pub(crate) struct Invitation {
-    incarnation: Incarnation,
-    invited_at: Instant,
-    pub(crate) deadline: Instant,
-    reply: Reply<Result<NodeId, MembershipError>>,
-}
-
-impl Invitation {
-    pub(crate) fn new(
-        timeout: Duration,
-        reply: Reply<Result<NodeId, MembershipError>>,
-        now: Instant,
-    ) -> Self {
-        Self {
-            // This is a placeholder until the invited node answers with the id of its data folder.
-            incarnation: Incarnation(0),
-            invited_at: now,
-            deadline: now + timeout.min(MAX_TIMEOUT),
-            reply,
-        }
-    }
-
-    /// Whether a node may have received an invitation that has failed with `error`. A paused node reads it when it
-    /// resumes, even if the connection was closed meanwhile.
-    pub(crate) fn may_have_arrived(error: &InquiryError) -> bool {
-        let InquiryError::Unreachable(DialError::Handshake { source, .. }) = error else {
-            return false;
-        };
-        !matches!(
-            source,
-            DisconnectReason::Malformed(_) | DisconnectReason::NotTls
-        )
-    }
-
-    /// Tells the caller that the node is not a member yet, but may still join.
-    pub(crate) fn time_out(self, now: Instant) {
-        let waited = now.saturating_duration_since(self.invited_at);
-        self.reply.send(Err(MembershipError::TimedOut { waited }));
-    }
-}
 
 impl<P: Ports> Group<P> {
     /// Invites the node that is waiting at the given address to join the cluster.

@@ -24,7 +24,7 @@ use raft_core::membership::Configuration;
 use raft_core::{Incarnation, NodeId};
 
 pub(crate) use admission::{Admissions, Reachability};
-pub(crate) use invite::{Invitation, Invitations};
+pub(crate) use invite::Invitations;
 pub(crate) use search::MemberSearch;
 
 /// Returns the member whose data folder has the id `folder`.

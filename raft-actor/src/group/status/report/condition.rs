@@ -10,7 +10,7 @@ use raft_core::NodeId;
 use raft_net::Refusal;
 
 use crate::group::status::mismatch::Mismatch;
-use crate::group::status::obstacle::Obstacle;
+use crate::group::view::messages::summary::Obstacle;
 use crate::monitoring::{
     ConditionKind as Kind, MemberCondition, MemberReport, Severity, UnhealthyReason,
 };

@@ -14,11 +14,11 @@ use raft_net::Frame;
 use crate::ClusterReport;
 use crate::errors::NodeEnded;
 use crate::group::Group;
-use crate::group::serving::{REPORT_INTERVAL, StatusReport};
 use crate::group::snapshots::progress::SnapshotProgress;
-use crate::group::view::Peer;
 use crate::group::view::history::History;
+use crate::group::view::messages::status_report::StatusReport;
 use crate::group::view::messages::summary::{self, Summary};
+use crate::group::view::peer::Peer;
 use crate::group::view::ports::{Ports, Task};
 use crate::group::view::replication::Replication;
 use crate::message::labels::Labels;
@@ -58,41 +58,6 @@ pub(crate) struct Reporter {
     pub(crate) last_round: Option<Instant>,
     /// The callers, each with its request and the time of the request.
     waiting: Vec<(GetReport, Instant, ReportCaller)>,
-}
-
-/// What reports need to know about one peer.
-#[derive(Default)]
-pub(crate) struct PeerRecord {
-    /// Whether the peer holds the switch of versions. `None` until it reports that on its current connection, because it
-    /// may have restarted with another setting.
-    pub(crate) holds_switch: Option<bool>,
-    /// When the peer was last known to be there, if it is not connected.
-    pub(crate) lost_at: Option<Instant>,
-    pub(crate) has_connected: bool,
-    /// The labels in the last progress report.
-    pub(crate) labels: Option<Labels>,
-    /// The peer's last status in comparisons.
-    pub(crate) replica: Option<crate::group::view::messages::replica_status::ReplicaStatus>,
-    /// When the last progress report arrived on the current connection.
-    pub(crate) progress_at: Option<Instant>,
-    /// How often the peer had started at its last handshake.
-    starts: u64,
-    /// The last progress of the peer's log, on any connection to its current process.
-    pub(crate) replication: Option<Replication>,
-    /// When the oldest unanswered request was sent.
-    pub(crate) asked_at: Option<Instant>,
-    /// The last answer, and when it arrived.
-    pub(crate) answer: Option<(Instant, Summary)>,
-    /// The start count of the peer and the sequence number of its last event that was copied to the history.
-    pub(crate) last_event: (u64, u64),
-}
-
-impl PeerRecord {
-    /// Returns the time of the peer's last progress report, if the next one is overdue.
-    pub(crate) fn quiet_since(&self, now: Instant) -> Option<Instant> {
-        self.progress_at
-            .filter(|at| now > *at + 2 * REPORT_INTERVAL)
-    }
 }
 
 impl<L: Link> Peer<L> {

@@ -1,17 +1,18 @@
 //! Tests whom a simulated node asks for a summary, and how long it waits.
 
+use std::time::{Duration, SystemTime};
+
 use raft_net::Frame;
 use tokio::sync::oneshot::{self, Receiver};
 
 use crate::errors::NodeEnded;
-use crate::group::serving::StatusReport;
+use crate::group::view::messages::status_report::StatusReport;
 use crate::group::view::tests::follower_view;
 use crate::message::reply::Reply;
 use crate::messages::GetReport;
 use crate::monitoring::{NodeResources, UnhealthyReason};
 use crate::simulation::{Node, Output};
 use crate::{ClusterReport, NodeId};
-use std::time::{Duration, SystemTime};
 
 const ONLINE: NodeId = NodeId(2);
 const OFFLINE: NodeId = NodeId(3);

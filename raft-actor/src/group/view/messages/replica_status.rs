@@ -10,11 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::errors::CodecError;
 use crate::group::Group;
-use crate::group::event_loop::manage::{COMPARISON_TAG, DIGEST_WITHOUT_VOTE_TAG};
-use crate::group::integrity::compare::STATUS_INTERVAL;
 use crate::group::view::ports::Ports;
 use crate::machine::fingerprint::Parts;
-use crate::shared::message::DigestReport;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReplicaStatus {
@@ -139,66 +136,6 @@ impl<P: Ports> Group<P> {
     /// Returns `None` if the member has not sent its status yet.
     pub(crate) fn wants_conversion(&self, id: NodeId) -> Option<bool> {
         self.replica_status(id).map(|it| it.wants_conversion)
-    }
-
-    pub(crate) fn receive_replica_status(&mut self, from: NodeId, data: &[u8]) {
-        if let Some(peer) = self.view.peers.get_mut(&from)
-            && !peer.is_provisional
-            && self.view.life.running().is_some()
-            && let Some(status) = decode::<ReplicaStatus>(COMPARISON_TAG, data)
-        {
-            self.comparer
-                .record_marker(status.newest_marker, self.view.now.instant);
-
-            let decision = status.decision.clone();
-            peer.record.replica = Some(status);
-            if let Some(decision) = decision {
-                self.follow_decision(&decision);
-            }
-        }
-    }
-
-    pub(crate) fn send_replica_status(&mut self) {
-        let comparer = &mut self.comparer;
-        let now = self.view.now.instant;
-        let (sent, sent_at) = &comparer.sent;
-        if comparer.own == *sent && now < *sent_at + STATUS_INTERVAL {
-            return;
-        }
-
-        comparer.sent = (comparer.own.clone(), now);
-        for id in self.view.peers.keys().copied().collect::<Vec<_>>() {
-            self.send_replica_status_to(id);
-        }
-    }
-
-    pub(crate) fn send_replica_status_to(&mut self, id: NodeId) {
-        if self.view.has_machine {
-            self.send_without_answer(id, encode(COMPARISON_TAG, &self.comparer.own));
-        }
-    }
-
-    /// Sends the digest of a copy or an outvoted node, which does not count as a vote.
-    pub(crate) fn send_digest_without_vote(
-        &mut self,
-        index: LogIndex,
-        digest: u128,
-        announced: bool,
-    ) {
-        let data = encode(DIGEST_WITHOUT_VOTE_TAG, &(index, digest, announced));
-        for id in self.view.peers.keys().copied().collect::<Vec<_>>() {
-            self.send_without_answer(id, data.clone());
-        }
-    }
-
-    pub(crate) fn receive_digest_without_vote(&mut self, from: NodeId, data: &[u8]) {
-        if let Some((index, digest, announced)) = decode(DIGEST_WITHOUT_VOTE_TAG, data) {
-            let report = DigestReport {
-                digest,
-                is_vote: false,
-            };
-            self.forward_digest(from, index, report, announced);
-        }
     }
 }
 

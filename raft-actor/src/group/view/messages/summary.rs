@@ -15,9 +15,8 @@ use raft_core::{LogIndex, NodeId, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::errors::CodecError;
-pub(crate) use crate::group::event_loop::manage::SUMMARY_TAG as TAG;
-use crate::group::membership::member_status::truncate_reason;
-use crate::group::status::obstacle::Obstacle;
+pub(crate) use crate::group::view::messages::SUMMARY_TAG as TAG;
+use crate::group::view::messages::clean_text;
 use crate::members::MemberRole;
 use crate::message::labels::is_valid_url;
 use crate::monitoring::{MemberWarning, UnhealthyReason, WarningUrgency};
@@ -168,9 +167,25 @@ impl Summary {
     }
 }
 
-/// Shortens a text, and replaces its control characters.
-pub(crate) fn clean_text(text: &str) -> String {
-    truncate_reason(text).replace(char::is_control, " ")
+/// Why a node does not serve. Nodes send this to each other, and ignore a variant that they do not know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Obstacle {
+    /// The applier cannot begin a transaction.
+    DatabaseLocked,
+    /// The applier's thread is blocked, by the entry `index` if there is one.
+    Blocked {
+        index: Option<LogIndex>,
+        duration: Duration,
+    },
+    /// The applier is restoring a snapshot.
+    Restoring { duration: Duration },
+    /// The disk of the log has not finished a write.
+    DiskStuck { duration: Duration },
+    /// The applier is adding checksums to the database.
+    Converting,
+    /// The state is [in doubt](crate::group::integrity::compare).
+    InDoubt,
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use raft_storage::notes::{
 };
 
 use super::*;
+use crate::group::snapshots::healing::Healing;
 use crate::machine::disk::damage::Damage;
 use crate::machine::stack::DropOnLargeStack;
 use crate::metrics::Registry;
@@ -119,7 +120,7 @@ impl Fixture {
 
         let group = self.node.group();
         group.comparer = Comparer::new(&group.view, true, &self.metrics);
-        group.healing = crate::group::integrity::damage::Healing::new(true);
+        group.healing = Healing::new(true);
         self.node.reset_notes(notes, is_halted, has_new_doubt);
     }
 

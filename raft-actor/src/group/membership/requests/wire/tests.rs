@@ -1,8 +1,10 @@
 mod frozen;
 
+use std::time::Duration;
+
 use super::*;
 use crate::NodeFailure;
-use std::time::Duration;
+use crate::group::view::messages::MAX_REASON_BYTES;
 
 fn node_ids<const N: usize>(ids: [u64; N]) -> Vec<NodeId> {
     ids.map(NodeId).to_vec()
@@ -167,7 +169,7 @@ fn largest_members() -> Members {
         }),
     };
 
-    let text = "\u{1F980}".repeat(crate::group::membership::member_status::MAX_REASON_BYTES / 4);
+    let text = "\u{1F980}".repeat(MAX_REASON_BYTES / 4);
     let whys = [
         UnhealthyReason::NotConnected(text.clone()),
         UnhealthyReason::Refuses(text),

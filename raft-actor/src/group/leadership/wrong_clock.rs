@@ -24,8 +24,8 @@ use raft_core::quorum::majority;
 use raft_core::{NodeId, Term};
 
 use crate::group::Group;
-use crate::group::commands::entries::{MAX_CLOCK_ERROR_MS, MIN_DIFFERENCE_TIME};
-use crate::group::serving::successor::Reason;
+use crate::group::leadership::clock_warning::{MAX_CLOCK_ERROR_MS, MIN_DIFFERENCE_TIME};
+use crate::group::leadership::successor::Reason;
 use crate::group::view::GroupView;
 use crate::group::view::ports::Ports;
 
@@ -42,11 +42,11 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct WrongClocks {
-    peers: BTreeSet<NodeId>,
+    pub(crate) peers: BTreeSet<NodeId>,
     /// Since when a majority has contradicted this node's own clock.
     own_since: Option<Instant>,
     /// Whether that has lasted long enough to count.
-    is_own_wrong: bool,
+    pub(crate) is_own_wrong: bool,
     pub(crate) last_transfer: Option<Transfer>,
 }
 
@@ -98,17 +98,6 @@ impl<L> GroupView<L> {
             None if id == self.id => Some(0),
             _ => reported,
         }
-    }
-
-    /// Returns the verdict on the clock of node `id`, which can be this node.
-    pub(super) fn has_wrong_clock(&self, id: NodeId) -> bool {
-        let state = &self.serving.wrong_clocks;
-        if id == self.id {
-            return state.is_own_wrong;
-        }
-
-        let report = self.peers.get(&id).and_then(|peer| peer.report());
-        state.peers.contains(&id) || report.is_some_and(|report| report.has_wrong_clock)
     }
 
     /// Whether a majority contradicts the clock of node `id`, or would do so with an error of `slack_ms` in the
@@ -192,7 +181,7 @@ impl<P: Ports> Group<P> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::group::serving::StatusReport;
+    use crate::group::view::messages::status_report::StatusReport;
     use crate::group::view::tests::{View, follower_view};
 
     const HOUR: Option<i64> = Some(3_600_000);

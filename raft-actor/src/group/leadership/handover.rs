@@ -1,4 +1,4 @@
-//! Keeps the leadership on a node that [can serve](crate::group::serving) requests. Also exchanges the status reports from
+//! Keeps the leadership on a node that [can serve](crate::group::view::serving) requests. Also exchanges the status reports from
 //! which nodes learn which peers can serve.
 //!
 //! Invariants:
@@ -15,20 +15,17 @@ use std::time::{Duration, Instant};
 
 use raft_core::quorum::majority;
 use raft_core::{LogIndex, NodeId, PreVote, Raft, Term};
-use raft_net::Frame;
 
 use crate::config::TICK;
 use crate::group::Group;
-use crate::group::serving::successor::Reason;
-use crate::group::serving::{REPORT_INTERVAL, StatusReport};
+use crate::group::leadership::successor::Reason;
+use crate::group::view::messages::status_report::{REPORT_INTERVAL, StatusReport};
 use crate::group::view::ports::Ports;
 use crate::group::view::{GroupView, Lifecycle};
 
 /// After this many maximum election timeouts without a leader, a voter stops ignoring the pre-votes of lagging nodes,
 /// because any leader is better than none.
 const MAX_IGNORED_ELECTIONS: u32 = 4;
-/// The request number for requests that need no answer. No other request uses this number.
-const NO_ANSWER_REQUEST_NUMBER: u64 = 0;
 
 /// The maximum number of other leaders' stalls that count. Each of them multiplies the wait before a transfer by four.
 const MAX_COUNTED_STALLS: u32 = 3;
@@ -173,26 +170,6 @@ impl<P: Ports> Group<P> {
         if self.view.raft().is_some() {
             let labels = self.reporter.labels.as_ref();
             self.send_without_answer(id, self.status_report().encode(labels));
-        }
-    }
-
-    pub(crate) fn send_without_answer(
-        &mut self,
-        to: NodeId,
-        data: Result<bytes::Bytes, crate::errors::CodecError>,
-    ) {
-        let frame = |data| Frame::Manage {
-            request: NO_ANSWER_REQUEST_NUMBER,
-            data,
-        };
-        self.send_encoded(to, frame, data);
-    }
-
-    pub(crate) fn receive_report(&mut self, from: NodeId, data: &[u8]) {
-        if let Some((report, labels)) = StatusReport::decode(data) {
-            self.receive_labels(from, labels);
-            self.record_progress(from, &report);
-            self.handle_report(from, report);
         }
     }
 

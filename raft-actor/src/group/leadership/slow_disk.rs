@@ -10,11 +10,10 @@
 
 use std::time::{Duration, Instant};
 
-use raft_core::{LogIndex, NodeId};
+use raft_core::LogIndex;
 
 use crate::group::Group;
-use crate::group::serving::successor::Reason;
-use crate::group::view::GroupView;
+use crate::group::leadership::successor::Reason;
 use crate::group::view::ports::Ports;
 
 /// A sync is late if it ends this long after the commit, and has taken three times as long as the commit.
@@ -24,7 +23,7 @@ const MIN_DELAY: Duration = Duration::from_millis(3);
 const MAX_LATE_SYNCS: u32 = 40;
 const MIN_DURATION: Duration = Duration::from_secs(2);
 /// A follower counts as slow from this many late syncs on.
-const SLOW_FOLLOWER_SYNCS: u32 = MAX_LATE_SYNCS / 2;
+pub(crate) const SLOW_FOLLOWER_SYNCS: u32 = MAX_LATE_SYNCS / 2;
 /// The pause after the first transfer. Each of the next four transfers multiplies the pause by four.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
 /// Earlier transfers are forgotten this long after the end of the pause.
@@ -49,16 +48,6 @@ struct Sample {
     /// The time from which a sync is late. `None` until the entry is committed.
     late_at: Option<Instant>,
     is_counted: bool,
-}
-
-impl<L> GroupView<L> {
-    /// Whether this leader has found the disk of a follower to be slow.
-    pub(super) fn has_slow_disk(&self, id: NodeId) -> bool {
-        self.serving
-            .late_syncs
-            .get(&id)
-            .is_some_and(|count| *count >= SLOW_FOLLOWER_SYNCS)
-    }
 }
 
 impl<P: Ports> Group<P> {

@@ -15,30 +15,22 @@
 //!   a backlog.
 //! - No report is expected from a peer that has not completed a handshake with this process.
 
-pub(crate) mod handover;
-pub(crate) mod slow_disk;
-pub(crate) mod successor;
 #[cfg(test)]
-mod tests;
-mod wrong_clock;
+pub(crate) mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use raft_core::{LogId, LogIndex, NodeId, Raft, Role, Term};
-use serde::{Deserialize, Serialize};
+use raft_core::{LogIndex, NodeId, Raft, Role, Term};
 
 use crate::config::TICK;
-use crate::group::event_loop::manage::STATUS_REPORT_TAG as REPORT_TAG;
-use crate::group::view::log_clock::LogTime;
-use crate::group::view::{GroupView, Lifecycle, Now, Peer};
+use crate::group::leadership::wrong_clock::WrongClocks;
+use crate::group::view::messages::status_report::{REPORT_INTERVAL, StatusReport};
+use crate::group::view::peer::Peer;
+use crate::group::view::{GroupView, Lifecycle, Now};
 use crate::ledger::{ApplyProgress, Versions};
-use crate::message::labels::Labels;
 use crate::monitoring::NotReady;
 
-/// How often a node sends a status report to its peers.
-pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// The lower limit of [`GroupView::max_lag`].
 const DEFAULT_MAX_LAG: Duration = Duration::from_secs(2);
 /// After an interruption, a node must serve requests for some time before its leadership priority counts again. Each
@@ -47,98 +39,6 @@ const MAX_BACKOFF_DOUBLINGS: u32 = 5;
 /// After a node has served requests without interruption for this long, its earlier failures as the leader no longer
 /// count.
 const FAILURE_EXPIRY: Duration = Duration::from_secs(600);
-
-/// The status that a node periodically sends to its peers. It is not answered. The encoding has these parts, and later
-/// versions can append more:
-///
-/// - [`REPORT_TAG`]
-/// - a MessagePack array of the fields up to `library`
-/// - `last`, `best` and `is_damaged`, as separate values
-/// - the sender's [labels](crate::group::status::labels), or nil
-/// - the remaining fields, as separate values
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct StatusReport {
-    pub(crate) serves: bool,
-    pub(crate) leads: bool,
-    pub(crate) applied: LogIndex,
-    /// Every node should have applied the log up to this index, according to the sender's commit index.
-    pub(crate) due: LogIndex,
-    pub(crate) time: LogTime,
-    /// The library version that applies to new log entries, if the sender is the leader and knows that version.
-    pub(crate) library: Option<u32>,
-    /// The last entry in the sender's log, which decides whose votes it can get.
-    #[serde(skip)]
-    pub(crate) last: Option<LogId>,
-    /// What the best voter had applied [`GroupView::max_lag`] ago, as far as the sender knows.
-    #[serde(skip)]
-    pub(crate) best: LogIndex,
-    /// Whether the sender has damage that it has not repaired.
-    #[serde(skip)]
-    pub(crate) is_damaged: bool,
-    /// Whether the sender's last attempt to take a snapshot has failed recently.
-    #[serde(skip)]
-    pub(crate) has_failed_snapshot: bool,
-    /// Whether the sender is shutting down or leaving the cluster.
-    #[serde(skip)]
-    pub(crate) is_stopping: bool,
-    /// The sender's system clock, in milliseconds since 1970.
-    #[serde(skip)]
-    pub(crate) unix_time_ms: u64,
-    /// Whether the sender knows that its clock is [wrong](wrong_clock).
-    #[serde(skip)]
-    pub(crate) has_wrong_clock: bool,
-    /// Whether the sender has automatic upgrades off, and no operator has allowed the switch.
-    #[serde(skip)]
-    pub(crate) holds_switch: bool,
-    /// How much of a snapshot the sender has received during a transfer.
-    #[serde(skip)]
-    pub(crate) snapshot_bytes: u64,
-    /// Whether the sender has had no [clients](crate::group::snapshots::pace) recently.
-    #[serde(skip)]
-    pub(crate) is_idle: bool,
-}
-
-impl StatusReport {
-    pub(crate) fn encode(
-        &self,
-        labels: Option<&Labels>,
-    ) -> Result<Bytes, crate::errors::CodecError> {
-        let mut bytes = REPORT_TAG.to_vec();
-        rmp_serde::encode::write(&mut bytes, self)
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.last))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.best))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.is_damaged))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &labels))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.has_failed_snapshot))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.is_stopping))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.unix_time_ms))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.has_wrong_clock))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.holds_switch))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.snapshot_bytes))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.is_idle))
-            .map_err(|error| crate::errors::CodecError::Encode(error.to_string()))?;
-        Ok(bytes.into())
-    }
-
-    /// Returns the report and the sender's labels.
-    pub(crate) fn decode(data: &[u8]) -> Option<(Self, Labels)> {
-        let mut rest = data.strip_prefix(&REPORT_TAG)?;
-        let mut report: Self = rmp_serde::from_read(&mut rest).ok()?;
-        report.last = rmp_serde::from_read(&mut rest).ok()?;
-        report.best = rmp_serde::from_read(&mut rest).ok()?;
-        report.is_damaged = rmp_serde::from_read(&mut rest).ok()?;
-
-        let labels: Option<Labels> = rmp_serde::from_read(&mut rest).ok()?;
-        report.has_failed_snapshot = rmp_serde::from_read(&mut rest).ok()?;
-        report.is_stopping = rmp_serde::from_read(&mut rest).ok()?;
-        report.unix_time_ms = rmp_serde::from_read(&mut rest).ok()?;
-        report.has_wrong_clock = rmp_serde::from_read(&mut rest).ok()?;
-        report.holds_switch = rmp_serde::from_read(&mut rest).ok()?;
-        report.snapshot_bytes = rmp_serde::from_read(&mut rest).ok()?;
-        report.is_idle = rmp_serde::from_read(&mut rest).ok()?;
-        Some((report, labels.unwrap_or_default()))
-    }
-}
 
 /// A peer's latest status report, and the reliability history from its earlier reports.
 pub(crate) struct PeerReportState {
@@ -155,7 +55,7 @@ pub(crate) struct PeerReportState {
 
 impl PeerReportState {
     /// Returns how far this node's system clock is ahead of the peer's, if the report is recent.
-    fn clock_difference_ms(&self, now: Now) -> Option<i64> {
+    pub(crate) fn clock_difference_ms(&self, now: Now) -> Option<i64> {
         let is_recent = now.instant < self.received + 5 * REPORT_INTERVAL;
         if !is_recent {
             return None;
@@ -180,10 +80,10 @@ pub(crate) enum LeaderState {
 
 /// Follows a growing log index with a delay.
 #[derive(Default)]
-struct DelayedIndex {
+pub(crate) struct DelayedIndex {
     /// The values that are too recent, each with the time at which this node learned it.
     recent: VecDeque<(Instant, LogIndex)>,
-    index: LogIndex,
+    pub(crate) index: LogIndex,
 }
 
 impl DelayedIndex {
@@ -242,7 +142,7 @@ pub(crate) struct Serving {
     /// The index that should be applied by now, according to the commit index of any member.
     due: LogIndex,
     /// What the best voter has applied, according to the reports that this node has received.
-    own_best: DelayedIndex,
+    pub(crate) own_best: DelayedIndex,
     /// What the best voter had applied [`GroupView::max_lag`] ago, according to any member.
     best: LogIndex,
     /// For how long the applier has applied nothing.
@@ -250,8 +150,8 @@ pub(crate) struct Serving {
     /// For how long the applier has done nothing at all, not even its periodic tasks.
     blocked: Standstill,
     /// For each voter, how many of its recent syncs were [late](slow_disk). Empty unless this node leads.
-    late_syncs: BTreeMap<NodeId, u32>,
-    pub(crate) wrong_clocks: wrong_clock::WrongClocks,
+    pub(crate) late_syncs: BTreeMap<NodeId, u32>,
+    pub(crate) wrong_clocks: WrongClocks,
 }
 
 impl Serving {
@@ -264,7 +164,7 @@ impl Serving {
     }
 
     /// Records how often the applier has been active. Called on every tick.
-    fn watch_applier(&mut self, activity: u64, now: Instant) {
+    pub(crate) fn watch_applier(&mut self, activity: u64, now: Instant) {
         self.not_applying.update(self.progress.index.0, now);
         self.blocked.update(activity, now);
     }
@@ -282,13 +182,6 @@ impl Serving {
     }
 }
 
-impl<L> Peer<L> {
-    /// The peer's latest status report.
-    pub(crate) fn report(&self) -> Option<&StatusReport> {
-        self.reported.as_ref().map(|state| &state.report)
-    }
-}
-
 impl<L> GroupView<L> {
     pub(crate) fn set_progress(&mut self, progress: ApplyProgress) {
         self.serving.progress = progress;
@@ -302,7 +195,7 @@ impl<L> GroupView<L> {
 
     /// The longest gap between a peer's status reports that does not count as an interruption. A leader that is silent
     /// for longer would be replaced.
-    fn max_report_gap(&self) -> Duration {
+    pub(crate) fn max_report_gap(&self) -> Duration {
         (TICK * self.core_config.election_timeout_ticks_min).max(3 * REPORT_INTERVAL)
     }
 
@@ -558,7 +451,7 @@ impl<L> GroupView<L> {
     }
 
     /// Whether this process has just started, and the first report of a connected peer is about to arrive.
-    fn awaits_first_report(&self, id: NodeId) -> bool {
+    pub(crate) fn awaits_first_report(&self, id: NodeId) -> bool {
         let is_early = |at| self.now.instant < at + self.max_report_gap();
         let peer = self.peers.get(&id).filter(|peer| peer.connected);
         peer.is_some_and(|peer| peer.reported.is_none())

@@ -13,16 +13,13 @@
 //! - If no voter can take a snapshot, each voter leads at most once. The former leaders keep trying to take a snapshot
 //!   as followers, and the first one that succeeds takes over.
 
-use std::cmp::Reverse;
 use std::time::Duration;
 
-use raft_core::{Input, LogIndex, NodeId, Raft};
+use raft_core::{Input, LogIndex, NodeId};
 
 use crate::group::Group;
-use crate::group::serving::StatusReport;
+use crate::group::view::Lifecycle;
 use crate::group::view::ports::Ports;
-use crate::group::view::{GroupView, Lifecycle};
-use crate::shared::link::Link;
 
 /// The minimum time before a node transfers the leadership again because of a failed snapshot. The limit is needed
 /// because an election or an operator can return the leadership to this node at once.
@@ -44,68 +41,6 @@ pub(crate) enum Reason {
     SlowDisk,
     #[error("that node has a higher priority")]
     Priority,
-}
-
-impl<L: Link> GroupView<L> {
-    /// Returns the healthy voter that is best suited to take over from this leader, among those for which `eligible`
-    /// returns true.
-    pub(crate) fn best_successor(
-        &self,
-        raft: &Raft,
-        eligible: impl Fn(NodeId) -> bool,
-    ) -> Option<NodeId> {
-        let status = raft.status();
-        let configuration = raft.configuration();
-        let candidates = status.peers.iter().filter(|peer| {
-            configuration.voters.contains(&peer.id)
-                && eligible(peer.id)
-                && !self.peer_reports(peer.id, |it| it.is_stopping)
-                && self.unhealthy_reason(peer.id, &status).is_none()
-        });
-
-        let best = candidates.max_by_key(|peer| {
-            let id = peer.id;
-            let is_fast = !self.has_slow_disk(id);
-            (
-                self.fitness(id),
-                configuration.priority(id),
-                is_fast,
-                peer.matched,
-                Reverse(id),
-            )
-        });
-        best.map(|peer| peer.id)
-    }
-
-    /// The qualities of a leader that rank above its priority, the most important one first.
-    fn fitness(&self, id: NodeId) -> [bool; 3] {
-        [
-            self.is_reliable(id),
-            self.can_update_followers(id),
-            !self.has_wrong_clock(id),
-        ]
-    }
-
-    /// Whether a peer could send every follower the entries or the snapshot that the follower lacks, with the state of
-    /// the majority.
-    fn can_update_followers(&self, id: NodeId) -> bool {
-        !self.peer_reports(id, |it| it.is_damaged || it.has_failed_snapshot)
-            && !self.is_in_minority(id)
-    }
-
-    fn is_in_minority(&self, id: NodeId) -> bool {
-        self.peers
-            .get(&id)
-            .and_then(|peer| peer.record.replica.as_ref())
-            .is_some_and(|status| status.is_in_minority)
-    }
-
-    fn peer_reports(&self, id: NodeId, condition: impl Fn(&StatusReport) -> bool) -> bool {
-        self.peers
-            .get(&id)
-            .and_then(|peer| peer.report())
-            .is_some_and(condition)
-    }
 }
 
 impl<P: Ports> Group<P> {

@@ -1,0 +1,9 @@
+//! Keeps the leadership on a node that can serve.
+
+pub(crate) mod clock_warning;
+pub(crate) mod handover;
+pub(crate) mod slow_disk;
+pub(crate) mod successor;
+#[cfg(test)]
+mod tests;
+pub(crate) mod wrong_clock;

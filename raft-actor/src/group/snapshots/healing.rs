@@ -1,0 +1,126 @@
+//! What snapshots must do about damage.
+
+use std::time::Instant;
+
+use raft_core::{LogId, LogIndex, RequestId};
+use raft_storage::ReadEntries;
+
+use crate::error::storage::READ_RETRY_DELAY;
+use crate::group::Group;
+use crate::group::integrity::damage::FOLLOWER_WAIT_TIME;
+use crate::group::view::ports::{CheckPosition, Ports};
+use crate::machine::snapshot_file::substitute_id;
+use crate::monitoring::HealthWarning;
+use crate::shared::message::NewLogStart;
+
+/// The known damage of a node, and the progress of its background check. See the [module documentation](self).
+#[derive(Default)]
+pub(crate) struct Healing {
+    pub(crate) has_machine: bool,
+    pub(crate) database: crate::group::snapshots::damaged_database::DatabaseDamage,
+    pub(crate) log_through: Option<LogIndex>,
+    pub(crate) snapshot: Option<LogIndex>,
+    /// The substitute for the damaged snapshot, once it is written.
+    pub(crate) substitute: Option<LogId>,
+    /// Until this time, a follower is assumed to wait for a new snapshot.
+    pub(crate) follower_waits_until: Option<Instant>,
+    pub(crate) found_at: Option<Instant>,
+    /// How many passes of the check have ended since damage was last found. Only the second pass has certainly read
+    /// everything again.
+    pub(crate) clean_passes: u32,
+    /// The reads that Raft waits for, and when they are repeated.
+    pub(crate) failed_reads: Vec<(Option<RequestId>, ReadEntries)>,
+    pub(crate) retry_at: Option<Instant>,
+    pub(crate) next_handover_at: Option<Instant>,
+    pub(crate) warning: Option<HealthWarning>,
+    /// When and where the background check continues. `None` while the check is reading, or if it is turned off.
+    pub(crate) next_check: Option<(Instant, Option<CheckPosition>)>,
+    pub(crate) checked_at: Option<Instant>,
+}
+
+impl Healing {
+    pub(crate) fn new(has_machine: bool) -> Self {
+        Self {
+            has_machine,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.log_through.is_some() || self.snapshot.is_some()
+    }
+
+    /// The index through which the log is compacted as soon as a snapshot covers it.
+    pub(crate) fn compaction_target(&self) -> Option<LogIndex> {
+        if self.has_machine {
+            self.log_through
+        } else {
+            None
+        }
+    }
+
+    /// If a new snapshot would repair damage, returns the index that the snapshot must cover. While a follower waits
+    /// for the snapshot, this index is at most `applied`, because the commit of later entries may depend on that
+    /// follower.
+    pub(crate) fn snapshot_target(&self, applied: LogIndex, now: Instant) -> Option<LogIndex> {
+        let target = self.compaction_target().max(self.snapshot)?;
+        if self.is_follower_waiting(now) {
+            Some(target.min(applied))
+        } else {
+            Some(target)
+        }
+    }
+
+    pub(crate) fn is_follower_waiting(&self, now: Instant) -> bool {
+        self.is_damaged() && self.follower_waits_until.is_some_and(|until| now < until)
+    }
+
+    /// Whether the snapshot at `index` is damaged, and has no substitute yet.
+    pub(crate) fn needs_substitute(&self, index: LogIndex) -> bool {
+        self.snapshot == Some(index) && self.substitute != Some(substitute_id(index))
+    }
+
+    /// Returns the file to send for the snapshot that ends at `last`, or `None` if the follower has to wait for one.
+    pub(crate) fn file_to_send(&mut self, last: LogId, now: Instant) -> Option<LogId> {
+        if self.needs_substitute(last.index) {
+            self.follower_waits_until = Some(now + FOLLOWER_WAIT_TIME);
+            return None;
+        }
+
+        let substitute = self.substitute.filter(|it| it.index == last.index);
+        Some(substitute.unwrap_or(last))
+    }
+
+    /// Forgets the damage in the entries and the snapshot that a new durable snapshot has replaced.
+    pub(crate) fn on_snapshot_recorded(&mut self, log: &NewLogStart) {
+        let was_damaged = self.is_damaged();
+        if self.log_through.is_some_and(|through| through < log.first) {
+            self.log_through = None;
+        }
+        if self.snapshot.is_some_and(|last| last < log.snapshot.index) {
+            self.snapshot = None;
+        }
+
+        if was_damaged && !self.is_damaged() {
+            let NewLogStart { first, snapshot } = log;
+            tracing::info!(%first, %snapshot, "repaired the damage with a new snapshot: no data was lost");
+        }
+    }
+
+    pub(crate) fn on_read_failed(
+        &mut self,
+        request: Option<RequestId>,
+        read: ReadEntries,
+        now: Instant,
+    ) {
+        self.failed_reads.push((request, read));
+        self.retry_at.get_or_insert(now + READ_RETRY_DELAY);
+    }
+}
+
+impl<P: Ports> Group<P> {
+    /// Whether the log, the snapshot or the database is known to be damaged.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.healing.is_damaged() || self.is_database_damaged()
+    }
+}
