@@ -15,10 +15,8 @@ use bytes::Bytes;
 use http::header::CONTENT_LENGTH;
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::Right;
-use super::node::Shared;
 use crate::wire::{Code, Problem};
 
 pub(super) const MAX_BUFFERED_BYTES: usize = 48 << 20;
@@ -37,12 +35,22 @@ pub(super) fn out_of_memory() -> Problem {
     )
 }
 
+/// The bytes that the bodies of a server's requests and responses may still occupy.
+#[derive(Clone)]
+pub(super) struct Budget(Arc<Semaphore>);
+
+impl Budget {
+    pub(super) fn new() -> Self {
+        Self(Arc::new(Semaphore::new(MAX_BUFFERED_BYTES)))
+    }
+}
+
 /// A body's share of the limit. Dropping it frees the share.
 #[derive(Default)]
 pub(super) struct Counted(Option<OwnedSemaphorePermit>);
 
 impl Counted {
-    pub(super) fn grow_to(&mut self, shared: &Shared, bytes: usize) -> Result<(), Problem> {
+    pub(super) fn grow_to(&mut self, budget: &Budget, bytes: usize) -> Result<(), Problem> {
         let held = self.0.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
         // Even a huge response gets its turn.
         let more = bytes
@@ -50,7 +58,7 @@ impl Counted {
             .saturating_sub(UNCOUNTED_BYTES + held);
 
         if more > 0 {
-            let mut permit = Arc::clone(&shared.body_budget)
+            let mut permit = Arc::clone(&budget.0)
                 .try_acquire_many_owned(more as u32)
                 .map_err(|_| out_of_memory())?;
             if let Some(held) = self.0.take() {
@@ -76,15 +84,15 @@ impl<Permits> AsRef<[u8]> for CountedBytes<Permits> {
 
 /// Counts the parts of a response that is sent while it is being produced.
 pub(super) struct StreamBudget {
-    shared: Arc<Shared>,
+    budget: Budget,
     /// What is left of [`UNCOUNTED_BYTES`], which all parts share.
     uncounted: AtomicUsize,
 }
 
 impl StreamBudget {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
+    pub(super) fn new(budget: Budget) -> Self {
         Self {
-            shared,
+            budget,
             uncounted: AtomicUsize::new(UNCOUNTED_BYTES),
         }
     }
@@ -102,7 +110,7 @@ impl StreamBudget {
 
         let mut counted = Counted::default();
         counted
-            .grow_to(&self.shared, UNCOUNTED_BYTES + part.len())
+            .grow_to(&self.budget, UNCOUNTED_BYTES + part.len())
             .ok()?;
         part.shrink_to_fit();
         Some(Bytes::from_owner(CountedBytes {
@@ -113,13 +121,17 @@ impl StreamBudget {
 }
 
 /// Counts a response of known length, or replaces it with an error. Streams have limits of their own.
-pub(super) fn count_response(shared: &Shared, mut response: Response, right: Right) -> Response {
+pub(super) fn count_response(
+    budget: &Budget,
+    mut response: Response,
+    only_reads: bool,
+) -> Response {
     let length = response.size_hint().exact().unwrap_or(0);
     let mut counted = Counted::default();
-    match counted.grow_to(shared, usize::try_from(length).unwrap_or(usize::MAX)) {
+    match counted.grow_to(budget, usize::try_from(length).unwrap_or(usize::MAX)) {
         Ok(()) if counted.0.is_none() => return response,
         Ok(()) => response.headers_mut().insert(CONTENT_LENGTH, length.into()),
-        Err(busy) if right == Right::Read => return busy.into_response(),
+        Err(busy) if only_reads => return busy.into_response(),
         Err(busy) => {
             let detail = format_args!("the response was dropped, because {busy}");
             return Problem::new(Code::OutcomeUnknown, detail).into_response();

@@ -144,7 +144,7 @@ async fn propose(
     };
 
     let (proposal, flag) = prepare(&node, cluster, command, id, done_below)?;
-    let _counted = body.replace_with(&shared, proposal.command_bytes())?;
+    let _counted = body.replace_with(&shared.budget, proposal.command_bytes())?;
 
     let outcome = node.pacing.run(node.raft.propose(proposal)).await;
     to_wire(&node, cluster, outcome, flag).map(Reply)
@@ -201,7 +201,7 @@ async fn propose_batch(
         .collect();
 
     let body_bytes = body.bytes.len();
-    let _counted = body.replace_with(&shared, waiting_bytes(&proposals, &accepted))?;
+    let _counted = body.replace_with(&shared.budget, waiting_bytes(&proposals, &accepted))?;
 
     let propose = async {
         match position {

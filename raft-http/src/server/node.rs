@@ -17,7 +17,7 @@ use raft_actor::{LogIndex, LogRateLimiter, NodeId, Raft, RaftActor, StateMachine
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-use super::budget::MAX_BUFFERED_BYTES;
+use super::budget::Budget;
 use super::{Access, Api, ServeError, health, routes, tls};
 use crate::wire::{Code, Problem};
 
@@ -68,8 +68,7 @@ pub(super) struct Shared {
     pub(super) url: Option<String>,
     /// Becomes `true` when the server stops.
     pub(super) stop: watch::Sender<bool>,
-    /// The bytes that the bodies of requests and responses may still occupy.
-    pub(super) body_budget: Arc<Semaphore>,
+    pub(super) budget: Budget,
     /// Set until the startup code of a service has finished. Meanwhile, the server answers only operators.
     pub(super) is_preparing: AtomicBool,
     /// The file of the CA for clients.
@@ -90,7 +89,7 @@ impl Shared {
             access,
             url,
             stop: watch::Sender::new(false),
-            body_budget: Arc::new(Semaphore::new(MAX_BUFFERED_BYTES)),
+            budget: Budget::new(),
             is_preparing: AtomicBool::new(false),
             client_ca,
             listener_warnings: Arc::default(),
@@ -146,6 +145,12 @@ impl Shared {
     }
 }
 
+impl AsRef<Budget> for Shared {
+    fn as_ref(&self) -> &Budget {
+        &self.budget
+    }
+}
+
 pub(super) fn starting() -> Problem {
     let detail = "the node is opening its log or joining its cluster: try again later. If this lasts, its log says what it waits for";
     Problem::new(Code::Starting, detail)
@@ -156,7 +161,7 @@ pub(super) fn starting() -> Problem {
 pub(super) struct Node(Arc<NodeState>);
 
 pub(super) struct NodeState {
-    pub(super) raft: Raft,
+    pub(super) raft: Arc<Raft>,
     pub(super) id: NodeId,
     pub(super) api: Api,
     pub(super) metrics: HttpMetrics,
@@ -211,7 +216,7 @@ impl Node {
         let node = Self(Arc::new(NodeState {
             id: raft.status().await.map_err(|e| failed(&e))?.id,
             metrics: HttpMetrics::of(&raft).ok_or_else(|| failed(&NodeEnded::default()))?,
-            raft,
+            raft: Arc::new(raft),
             api,
             streams: Default::default(),
             pacing: Default::default(),
@@ -247,7 +252,7 @@ impl Node {
         let digits = id.to_string().chars().take(CLUSTER_DIGITS).collect();
         Ok(self.cluster.get_or_init(|| Cluster {
             digits,
-            raft: self.raft.clone(),
+            raft: Arc::clone(&self.raft),
         }))
     }
 
@@ -278,7 +283,7 @@ impl Node {
 #[derive(Clone)]
 pub(super) struct Cluster {
     digits: String,
-    raft: Raft,
+    raft: Arc<Raft>,
 }
 
 impl Cluster {

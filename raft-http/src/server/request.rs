@@ -14,8 +14,7 @@ use hyper::body::Body as _;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use super::budget::Counted;
-use super::node::Shared;
+use super::budget::{Budget, Counted};
 use super::response::JSON;
 use crate::wire::{Code, MAX_BODY_BYTES, Problem};
 
@@ -108,10 +107,10 @@ pub(super) struct Body {
     counted: Counted,
 }
 
-impl FromRequest<Arc<Shared>> for Body {
+impl<S: AsRef<Budget> + Send + Sync> FromRequest<Arc<S>> for Body {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, shared: &Arc<Shared>) -> Result<Self, Problem> {
+    async fn from_request(request: Request, state: &Arc<S>) -> Result<Self, Problem> {
         let media_type = media_type(request.headers());
         let is_json = media_type.eq_ignore_ascii_case(JSON);
         let is_absent =
@@ -122,13 +121,13 @@ impl FromRequest<Arc<Shared>> for Body {
             let detail = "the Content-Type must be application/json (curl --json), or application/octet-stream";
             return Err(Problem::new(Code::UnsupportedMediaType, detail));
         }
-        Self::receive(request, shared, is_json || is_absent).await
+        Self::receive(request, S::as_ref(state), is_json || is_absent).await
     }
 }
 
 /// Receives a body within the limits on its size, its time and the server's memory.
 pub(super) async fn receive(
-    shared: &Arc<Shared>,
+    budget: &Budget,
     mut source: axum::body::Body,
 ) -> Result<(Bytes, Counted), Problem> {
     let mut bytes = Vec::new();
@@ -148,7 +147,7 @@ pub(super) async fn receive(
                 frame.map_err(|error| invalid(format_args!("the body is incomplete: {error}")))?;
             let data = frame.into_data().unwrap_or_default();
 
-            counted.grow_to(shared, bytes.len() + data.len())?;
+            counted.grow_to(budget, bytes.len() + data.len())?;
             // The bytes are copied, because a command would otherwise keep the connection's whole buffer in memory.
             bytes.extend_from_slice(&data);
         }
@@ -164,7 +163,7 @@ impl Body {
     /// Receives a body whose content type the caller has checked.
     pub(super) async fn receive(
         request: Request,
-        shared: &Arc<Shared>,
+        budget: &Budget,
         is_json: bool,
     ) -> Result<Self, Problem> {
         let (parts, source) = request.into_parts();
@@ -176,7 +175,7 @@ impl Body {
             ));
         }
 
-        let (bytes, counted) = receive(shared, source).await?;
+        let (bytes, counted) = receive(budget, source).await?;
         Ok(Self {
             bytes,
             is_json,
@@ -186,15 +185,15 @@ impl Body {
     }
 
     /// Frees the body, and counts the `bytes` that were made of it in its place.
-    pub(super) fn replace_with(self, shared: &Shared, bytes: usize) -> Result<Counted, Problem> {
+    pub(super) fn replace_with(self, budget: &Budget, bytes: usize) -> Result<Counted, Problem> {
         let mut counted = self.counted;
-        counted.grow_to(shared, bytes)?;
+        counted.grow_to(budget, bytes)?;
         Ok(counted)
     }
 
     /// Counts the `bytes` that were made of the body, in addition to the body itself.
-    pub(super) fn count_also(&mut self, shared: &Shared, bytes: usize) -> Result<(), Problem> {
-        self.counted.grow_to(shared, self.bytes.len() + bytes)
+    pub(super) fn count_also(&mut self, budget: &Budget, bytes: usize) -> Result<(), Problem> {
+        self.counted.grow_to(budget, self.bytes.len() + bytes)
     }
 
     /// Parses the body as JSON.

@@ -211,7 +211,7 @@ async fn guard(
             shared.access.check_credentials(&given, right, &mut None)
         }),
         (_, Group::Operators | Group::Metrics) => response,
-        _ => budget::count_response(&shared, response, right),
+        _ => budget::count_response(&shared.budget, response, right == Right::Read),
     };
 
     if let Some(id) = proposal
@@ -236,7 +236,7 @@ async fn run_own_route(
     next: Next,
 ) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
-    let (bytes, _counted) = receive(shared, body).await?;
+    let (bytes, _counted) = receive(&shared.budget, body).await?;
     Ok(next.run(Request::from_parts(parts, bytes.into())).await)
 }
 

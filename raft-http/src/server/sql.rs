@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::response::Response;
 use raft_actor::messages::ReadIndex;
 use raft_actor::sql::{SqlError, SqlHook, Table, Value};
-use raft_actor::{Consistency, ReadError};
+use raft_actor::{Consistency, Raft, ReadError};
 use serde::Serializer as _;
 use serde_json::json;
 use tokio::time::timeout;
@@ -105,9 +105,14 @@ async fn run_query(node: &Node, hook: &SqlHook, query: SqlQuery) -> Result<Table
     };
 
     // The state is now at least as new as the query requires.
-    (hook.query)(node.raft.clone(), query.sql, Consistency::Stale, append_row)
-        .await
-        .map_err(problem)
+    (hook.query)(
+        Raft::clone(&node.raft),
+        query.sql,
+        Consistency::Stale,
+        append_row,
+    )
+    .await
+    .map_err(problem)
 }
 
 /// Run SQL statements as one transaction
@@ -128,7 +133,7 @@ async fn write_sql(
     let hook = hook(&node, &shared)?;
     let request = body.json::<SqlWrite>()?;
 
-    let written = (hook.write)(node.raft.clone(), request.sql, request.expect)
+    let written = (hook.write)(Raft::clone(&node.raft), request.sql, request.expect)
         .await
         .map_err(problem)?;
     Ok(Reply(SqlWritten {

@@ -28,9 +28,9 @@ use super::group::Call;
 use super::jobs::{Outcome, ReplyFn};
 use super::runner::{AnyCancelGuard, RunQueries};
 use super::{client_gone, runner, to_answer};
-use crate::server::budget::{BYTES_PER_QUERY, StreamBudget, out_of_memory};
+use crate::server::budget::{BYTES_PER_QUERY, Budget, StreamBudget, out_of_memory};
 use crate::server::connection::Activity;
-use crate::server::node::{Cluster, Node, Shared};
+use crate::server::node::{Cluster, Node};
 use crate::server::observe::HasOwnMetrics;
 use crate::server::request::{Body, check_nesting, invalid};
 use crate::server::response::{UNBUFFERED, escape_unicode_line_breaks};
@@ -45,19 +45,19 @@ const CHUNK_BYTES: usize = 16 << 10;
 
 pub(super) async fn answer(
     node: Node,
-    shared: Arc<Shared>,
+    budget: &Budget,
     consistency: Consistency,
     activity: Option<Activity>,
     request: Request,
 ) -> Result<Response, Problem> {
     let started = Instant::now();
     let route = request.extensions().get::<MatchedPath>().cloned();
-    let mut body = Body::receive(request, &shared, true).await?;
+    let mut body = Body::receive(request, budget, true).await?;
     let runner = runner(&node)?;
 
     // The body is kept to repeat a query, and each query has a copy of its text.
     let count = split_lines(body.text()?)?.len();
-    body.count_also(&shared, body.bytes.len() + count * BYTES_PER_QUERY)?;
+    body.count_also(budget, body.bytes.len() + count * BYTES_PER_QUERY)?;
     let body = Arc::new(body);
     let queries = split_lines(body.text()?)?;
 
@@ -72,7 +72,7 @@ pub(super) async fn answer(
         route,
         started,
         unanswered: AtomicUsize::new(queries.len()),
-        budget: StreamBudget::new(shared),
+        budget: StreamBudget::new(budget.clone()),
         backlog: Arc::clone(&backlog),
         lines: line_sender,
         postponed: postponed_sender,
@@ -134,8 +134,7 @@ impl MergedRequest {
         mut postponed: mpsc::UnboundedReceiver<Postponed>,
     ) -> AnyCancelGuard {
         let backlog = Some(Arc::clone(&self.backlog));
-        let runner = Arc::clone(&self.runner);
-        let guard = runner.submit(&self.node, calls, consistency, backlog).await;
+        let guard = self.submit(calls, consistency, backlog).await;
 
         // One query is repeated at a time, so that its answer fits.
         while let Some(query) = postponed.recv().await {
@@ -143,6 +142,17 @@ impl MergedRequest {
             self.repeat(query).await;
         }
         guard
+    }
+
+    fn submit(
+        &self,
+        calls: Vec<Call>,
+        consistency: Consistency,
+        backlog: Option<Arc<Backlog>>,
+    ) -> impl Future<Output = AnyCancelGuard> {
+        let runner = Arc::clone(&self.runner);
+        let is_strict = self.node.api.is_strict;
+        runner.submit(&self.node.raft, calls, consistency, is_strict, backlog)
     }
 
     async fn repeat(&self, Postponed { number, writer, .. }: Postponed) {
@@ -160,10 +170,7 @@ impl MergedRequest {
 
         // The first run was confirmed, and the node's state has only become newer since.
         let calls = vec![Call { query, reply }];
-        let runner = Arc::clone(&self.runner);
-        let _guard = runner
-            .submit(&self.node, calls, Consistency::Stale, None)
-            .await;
+        let _guard = self.submit(calls, Consistency::Stale, None).await;
         let _ = finished.await;
     }
 }

@@ -75,14 +75,14 @@ async fn query(
     let activity = activity.map(|Extension(activity)| activity);
 
     if media_type(request.headers()).eq_ignore_ascii_case(JSON_LINES) {
-        return merged::answer(node, shared, consistency, activity, request).await;
+        return merged::answer(node, &shared.budget, consistency, activity, request).await;
     }
 
     let mut body = Body::from_request(request, &shared)
         .await
         .map_err(name_content_types)?;
     // The query is a copy of the body.
-    body.count_also(&shared, body.bytes.len())?;
+    body.count_also(&shared.budget, body.bytes.len())?;
 
     tokio::select! {
         biased;
@@ -104,7 +104,9 @@ async fn answer_single(
     let (sender, outcome) = oneshot::channel();
     let reply = Box::new(move |outcome| drop(sender.send(count_answer(&shared, outcome))));
     let calls = vec![Call { query, reply }];
-    let _guard = runner.submit(node, calls, consistency, None).await;
+    let _guard = runner
+        .submit(&node.raft, calls, consistency, node.api.is_strict, None)
+        .await;
 
     let (read, _counted) = outcome
         .await
@@ -116,7 +118,7 @@ async fn answer_single(
 fn count_answer(shared: &Shared, outcome: Outcome) -> Result<(ReadValue<Json>, Counted), Problem> {
     let read = outcome?;
     let mut counted = Counted::default();
-    counted.grow_to(shared, read.value.as_str().len())?;
+    counted.grow_to(&shared.budget, read.value.as_str().len())?;
     Ok((read, counted))
 }
 

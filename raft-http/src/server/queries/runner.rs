@@ -24,7 +24,6 @@ use tokio::time::{sleep, timeout};
 use super::backlog::Backlog;
 use super::group::{Call, Group, Groups, Queries, WaitingCall};
 use super::jobs::{FinishFn, Job, JobQueue, catch_panic, run_in_task};
-use crate::server::node::Node;
 use crate::server::strict;
 use crate::wire::{Code, Json, Problem};
 
@@ -51,9 +50,10 @@ pub(in crate::server) trait RunQueries: Send + Sync {
     /// unless the future or its result is dropped first. No further query starts while `backlog` is full.
     fn submit(
         self: Arc<Self>,
-        node: &Node,
+        raft: &Arc<Raft>,
         calls: Vec<Call>,
         consistency: Consistency,
+        is_strict: bool,
         backlog: Option<Arc<Backlog>>,
     ) -> BoxFuture<'_, AnyCancelGuard>;
 }
@@ -171,10 +171,15 @@ impl<S: 'static> Runner<S> {
     }
 
     /// Returns when all queries of `group` have started or failed.
-    async fn run(self: Arc<Self>, node: Node, group: Arc<Group>, backlog: Option<Arc<Backlog>>) {
+    async fn run(
+        self: Arc<Self>,
+        raft: Arc<Raft>,
+        group: Arc<Group>,
+        backlog: Option<Arc<Backlog>>,
+    ) {
         // The queries of other requests must not wait for this request's client.
         let backlog = if group.is_shared { None } else { backlog };
-        if let Err(problem) = self.start_all(&node.raft, &group, backlog.as_deref()).await {
+        if let Err(problem) = self.start_all(&raft, &group, backlog.as_deref()).await {
             let remaining = std::mem::take(&mut *group.calls());
             fail_all(remaining.into_iter().map(|waiting| waiting.call), &problem);
         }
@@ -361,13 +366,14 @@ impl<S: 'static> Runner<S> {
 impl<S: 'static> RunQueries for Runner<S> {
     fn submit(
         self: Arc<Self>,
-        node: &Node,
+        raft: &Arc<Raft>,
         calls: Vec<Call>,
         consistency: Consistency,
+        is_strict: bool,
         backlog: Option<Arc<Backlog>>,
     ) -> BoxFuture<'_, AnyCancelGuard> {
         Box::pin(async move {
-            let mut queries = self.accept(calls, consistency, node.api.is_strict)?;
+            let mut queries = self.accept(calls, consistency, is_strict)?;
             let mut own_job = None;
             if queries.calls.len() == 1 && self.queue.is_none() {
                 let (sender, receiver) = oneshot::channel();
@@ -375,7 +381,7 @@ impl<S: 'static> RunQueries for Runner<S> {
                 own_job = Some(receiver);
             }
 
-            let run = |group| Arc::clone(&self).run(node.clone(), group, backlog);
+            let run = |group| Arc::clone(&self).run(Arc::clone(raft), group, backlog);
             let guard: Box<dyn Send> = Box::new(self.groups.join(queries, run).await);
 
             // A query that has failed has no job.
