@@ -1,5 +1,6 @@
 //! What a server knows about the application: its commands, its queries and its own routes.
 
+use std::fmt::Write as _;
 use std::marker::PhantomData;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -11,7 +12,6 @@ use raft_actor::{Committed, Delivered, Fatal, Propose, Raft, StateMachine, Typed
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::dashboard::Dashboard;
 use super::queries::{RunQueries, Runner};
 use super::{Right, strict};
 use crate::wire::{Applied, Base64, Code, Json, Problem};
@@ -129,6 +129,21 @@ fn message_pack_to_json<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> Optio
 
 fn decode_message_pack<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, CodecError> {
     Delivered::new(Default::default(), Default::default(), bytes.clone()).command_as()
+}
+
+/// What the program adds to the page of the dashboard.
+#[derive(Default)]
+pub(super) struct Dashboard {
+    pub(super) css: String,
+    pub(super) script: String,
+}
+
+impl Dashboard {
+    pub(super) fn with_panel(mut self, css: &str, script: &str) -> Self {
+        self.css.push_str(css);
+        let _ = writeln!(self.script, "{{\n{script}\n}}");
+        self
+    }
 }
 
 /// The commands and queries of your application.

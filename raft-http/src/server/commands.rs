@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use axum::Extension;
-use axum::extract::{Request, State};
+use axum::extract::State;
 use axum::response::{AppendHeaders, IntoResponse};
 use http::StatusCode;
 use http::header::CONNECTION;
@@ -15,8 +15,8 @@ use raft_actor::{Committed, OpenSession, Propose, ProposeError, Raft};
 use serde::Deserialize;
 use utoipa_axum::routes;
 
+use super::activity::Activity;
 use super::budget::BYTES_PER_COMMAND;
-use super::connection::Activity;
 use super::node::{Cluster, Node, Shared};
 use super::request::{Body, Id, Nothing, Query, check_nesting, header, invalid, parse};
 use super::response::Reply;
@@ -40,17 +40,6 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(open_session))
         .routes(routes!(close_session))
         .routes(routes!(resolve, cancel))
-}
-
-/// Returns the proposal that a request is about, as the client wrote it.
-pub(super) fn proposal_id(request: &Request) -> Option<String> {
-    let in_header = request
-        .headers()
-        .get(PROPOSAL_HEADER)
-        .and_then(|id| id.to_str().ok());
-    in_header
-        .or(request.uri().path().strip_prefix("/v1/proposals/"))
-        .map(str::to_owned)
 }
 
 /// Says whether an outcome repeats an earlier one. Only proposals with an id have this flag.

@@ -5,12 +5,10 @@
 //! - When the server stops, each running request gets a response.
 
 use std::convert::Infallible;
-use std::future::poll_fn;
 use std::io;
 use std::mem::DropGuard;
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -33,6 +31,7 @@ use tokio_rustls::TlsAcceptor;
 use tower_service::Service as _;
 
 use super::access::Peer;
+use super::activity::{Activity, Phase};
 use super::node::Shared;
 use super::overdue::RequestSummary;
 use super::{platform, tls};
@@ -42,8 +41,6 @@ const BUFFER_BYTES: usize = 32 << 10;
 /// How long a closing connection discards the rest of a rejected request. Closing at once would reset the connection,
 /// and the client could lose the response.
 const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
-/// A client that has only closed its sending half looks like one that has gone, so a query continues for this long.
-const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What all connections of a server need.
 pub(super) struct Connections {
@@ -57,73 +54,6 @@ pub(super) struct Connections {
     pub(super) log_limiter: Mutex<LogRateLimiter>,
     /// Becomes `true` when the server stops, and the running requests have had their time to finish.
     pub(super) overdue: watch::Sender<bool>,
-}
-
-enum Phase {
-    /// No request has begun since this time, or the client has closed its half of the connection.
-    Idle(Instant),
-    /// The connection has been waiting for complete headers since this time. The wait begins when the connection opens,
-    /// or when the first bytes of a request arrive.
-    Headers(Instant),
-    Handling,
-    /// The response is complete, but a part of it is still in a buffer.
-    Flushing,
-}
-
-/// What a connection is doing.
-#[derive(Clone)]
-pub(super) struct Activity(Arc<ActivityState>);
-
-struct ActivityState {
-    phase: Mutex<Phase>,
-    is_overdue: AtomicBool,
-}
-
-impl Activity {
-    pub(super) fn new() -> Self {
-        Self(Arc::new(ActivityState {
-            phase: Phase::Headers(Instant::now()).into(),
-            is_overdue: AtomicBool::new(false),
-        }))
-    }
-
-    fn phase(&self) -> MutexGuard<'_, Phase> {
-        self.0.phase.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Waits until the server stops, and the request must be answered at once.
-    ///
-    /// This works only in the connection's task, which sets the flag and then polls the handler. So a handler that waits
-    /// for this can always answer before the connection does.
-    pub(super) async fn overdue(&self) {
-        let check = |_: &mut Context<'_>| {
-            if self.0.is_overdue.load(Relaxed) {
-                Poll::Ready(())
-            } else {
-                Poll::Pending
-            }
-        };
-        poll_fn(check).await;
-    }
-
-    /// Waits until the client has closed the connection, and has had [`HALF_CLOSE_TIMEOUT`] to receive a response. A
-    /// request's handler must call this: waking its task makes hyper flush the socket, which notices the close.
-    pub(super) async fn client_gone(&self) {
-        while self
-            .idle_since()
-            .is_none_or(|since| since.elapsed() < HALF_CLOSE_TIMEOUT)
-        {
-            sleep(HALF_CLOSE_TIMEOUT / 4).await;
-        }
-    }
-
-    /// Returns the time since which the connection has been waiting for a request, or `None` if it is not waiting.
-    pub(super) fn idle_since(&self) -> Option<Instant> {
-        match *self.phase() {
-            Phase::Idle(since) | Phase::Headers(since) => Some(since),
-            Phase::Handling | Phase::Flushing => None,
-        }
-    }
 }
 
 impl Connections {
@@ -228,7 +158,7 @@ impl Connections {
                         _ = overdue.wait_for(|is_overdue| *is_overdue) => {}
                     }
 
-                    activity.0.is_overdue.store(true, Relaxed);
+                    activity.set_overdue();
                     connection.await
                 }
             };

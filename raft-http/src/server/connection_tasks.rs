@@ -10,7 +10,7 @@ use raft_actor::monitoring::HealthWarning;
 use tokio::task::{AbortHandle, Id, JoinSet};
 use tokio::time::Instant;
 
-use super::connection::Activity;
+use super::activity::Activity;
 
 /// The number of connections that are accepted beyond the limit, for one request each.
 pub(super) const RESERVE_CONNECTIONS: usize = 64;

@@ -4,20 +4,16 @@
 //! contain no text from the program.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::IntoResponse;
 use http::header::CONTENT_TYPE;
-use raft_actor::monitoring::{Health, HealthWarning, NotReady};
+use raft_actor::monitoring::{Health, NotReady};
 use utoipa_axum::routes;
 
-use super::node::{Node, Shared};
+use super::node::{HEALTH_TIMEOUT, Node, Shared};
 use super::routes::Routes;
 use crate::wire::{Code, Problem};
-
-/// A node answers from memory, so its thread is stuck if that takes longer.
-const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -90,35 +86,11 @@ async fn readyz(State(shared): State<Arc<Shared>>, node: Node) -> Result<&'stati
     };
 
     if problem.code == Code::NotReady
-        && let Some(cause) = why_not_applying(&node).await
+        && let Some(cause) = node.why_not_applying().await
     {
         problem.detail += &format!(": {cause}");
     }
     Err(problem)
-}
-
-/// Returns the warning that explains why the node does not serve.
-pub(super) async fn why_not_applying(node: &Node) -> Option<HealthWarning> {
-    let answer = tokio::time::timeout(HEALTH_TIMEOUT, node.raft.health()).await;
-    answer.ok()?.ok()?.warnings.into_iter().find(stops_applying)
-}
-
-fn stops_applying(warning: &HealthWarning) -> bool {
-    matches!(
-        warning,
-        HealthWarning::DatabaseLocked { .. }
-            | HealthWarning::StateMachineStuck { .. }
-            | HealthWarning::ProgramTooOld { .. }
-            | HealthWarning::Outvoted { .. }
-            | HealthWarning::ReplicasDiffer {
-                is_in_minority: true,
-                ..
-            }
-            | HealthWarning::ReplicasDiffer {
-                is_in_doubt: true,
-                ..
-            }
-    )
 }
 
 /// Whether the node is the leader, and ready

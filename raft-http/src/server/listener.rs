@@ -17,7 +17,8 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::access::{Peer, host_name};
-use super::connection::{Activity, Connections};
+use super::activity::Activity;
+use super::connection::Connections;
 use super::connection_tasks::{ConnectionTasks, RESERVE_CONNECTIONS};
 use super::node::Shared;
 use super::platform;

@@ -13,8 +13,8 @@ mod reader;
 
 use std::convert::Infallible;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use axum::Extension;
@@ -247,33 +247,6 @@ async fn page(mut reader: Reader, limit: usize, wait: Duration) -> Result<Respon
     tokio::spawn(async move { output.send(chunk).await });
     let body = Body::from_stream(pieces.map(Ok::<_, Infallible>));
     Ok((headers, length, body).into_response())
-}
-
-/// The positions of the open streams. They are not subscriptions, so the node does not know them.
-#[derive(Default)]
-pub(super) struct Streams(Mutex<Vec<Weak<AtomicU64>>>);
-
-impl Streams {
-    fn register(&self) -> Arc<AtomicU64> {
-        let position = Arc::default();
-        if let Ok(mut streams) = self.0.lock() {
-            streams.retain(|stream| stream.strong_count() > 0);
-            streams.push(Arc::downgrade(&position));
-        }
-        position
-    }
-
-    pub(super) fn positions(&self) -> Vec<u64> {
-        let Ok(streams) = self.0.lock() else {
-            return Vec::new();
-        };
-
-        streams
-            .iter()
-            .filter_map(Weak::upgrade)
-            .map(|position| position.load(Relaxed))
-            .collect()
-    }
 }
 
 /// Starts a task for the stream, because the body of a response is not polled while its client reads nothing.

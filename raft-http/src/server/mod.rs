@@ -10,6 +10,7 @@
 //! - No log line and no response contains a token or a query string.
 
 mod access;
+mod activity;
 mod admin;
 mod api;
 #[cfg(feature = "cli")]
@@ -24,6 +25,7 @@ mod connection;
 mod connection_tasks;
 mod cursors;
 mod dashboard;
+mod error;
 mod events;
 mod health;
 mod listener;
@@ -45,6 +47,7 @@ mod service;
 mod sql;
 #[cfg(feature = "cli")]
 mod stderr;
+mod streams;
 mod strict;
 mod tls;
 mod tokens;
@@ -64,9 +67,10 @@ pub use args::HttpArgs;
 ///
 /// Needs the feature `server`.
 pub use axum;
-pub use config::{HttpConfig, ServeError};
+pub use config::HttpConfig;
+pub use error::ServeError;
 pub use node::NodeHandle;
-use node::{Node, Shared};
+use node::Shared;
 #[cfg(feature = "cli")]
 pub use service::{ActorProgram, Service, exit_code};
 #[cfg(feature = "cli")]
@@ -122,7 +126,21 @@ pub async fn router(
     }
 
     let shared = Shared::new(access, None, None);
-    Node::attach(&shared, node.into(), api).await
+    attach(&shared, node.into(), api).await
+}
+
+/// Stores the node in `shared`, and returns all routes.
+async fn attach(
+    shared: &Arc<Shared>,
+    node: NodeHandle,
+    mut api: Api,
+) -> Result<Router, ServeError> {
+    let raft = shared.connect(node).await?;
+    api.restrict_to(&raft);
+    let router = routes::router(shared, Some(&mut api));
+
+    shared.set_node(raft, api).await?;
+    Ok(router)
 }
 
 /// An HTTP server with threads of its own, so it works with any executor.
@@ -169,7 +187,7 @@ impl Server {
     /// [`ServeError::Node`] if the node has ended, or the server already has a node. [`ServeError::File`] if the node
     /// would accept the certificates of the [clients](HttpConfig::client_ca).
     pub async fn attach(&self, node: impl Into<NodeHandle>, api: Api) -> Result<(), ServeError> {
-        let router = Node::attach(&self.shared, node.into(), api).await?;
+        let router = attach(&self.shared, node.into(), api).await?;
         let _ = self.running.router.set(router);
 
         let shared = Arc::clone(&self.shared);

@@ -3,10 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use actix::Addr;
-use axum::Router;
 use axum::extract::FromRequestParts;
 use http::request::Parts;
 use raft_actor::errors::NodeEnded;
@@ -18,11 +17,18 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
 use super::budget::Budget;
-use super::{Access, Api, ServeError, health, routes, tls};
+use super::pacing::Pacing;
+use super::predecessors::Predecessors;
+use super::streams::Streams;
+use super::{Access, Api, ServeError, tls};
 use crate::wire::{Code, Problem};
 
 /// The number of digits of the cluster id with which positions and sessions begin.
 const CLUSTER_DIGITS: usize = 8;
+/// A node answers from memory, so its thread is stuck if that takes longer.
+pub(super) const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
+/// The program's own reads use the same connections.
+const MAX_RUNNING_SQL_QUERIES: usize = 2;
 
 /// A node, as the argument of [`serve`](crate::serve). It is converted from a `Raft`, a `TypedRaft` or an
 /// `Addr<RaftActor>`, or a reference to one.
@@ -98,6 +104,43 @@ impl Shared {
         })
     }
 
+    /// Checks that the server can serve `node`, and passes the server's URL and warnings to it.
+    pub(super) async fn connect(&self, node: NodeHandle) -> Result<Raft, ServeError> {
+        let raft = match node {
+            NodeHandle::Raft(raft) => raft,
+            NodeHandle::Actor(actor) => Raft::from_addr(actor).await.map_err(cannot_serve)?,
+        };
+        self.check_client_ca(raft.tls_ca())?;
+
+        if let Some(url) = &self.url {
+            raft.advertise_url(url);
+        }
+        if let Some(file) = &self.access.token_file {
+            raft.add_warning_source(&file.warnings);
+        }
+        raft.add_warning_source(&self.listener_warnings);
+        Ok(raft)
+    }
+
+    pub(super) async fn set_node(&self, raft: Raft, api: Api) -> Result<(), ServeError> {
+        let node = Node(Arc::new(NodeState {
+            id: raft.status().await.map_err(cannot_serve)?.id,
+            metrics: HttpMetrics::of(&raft).ok_or_else(|| cannot_serve(NodeEnded::default()))?,
+            raft: Arc::new(raft),
+            api,
+            streams: Default::default(),
+            pacing: Default::default(),
+            predecessors: Default::default(),
+            sql_queries: Semaphore::new(MAX_RUNNING_SQL_QUERIES),
+            stop: self.stop.subscribe(),
+            cluster: OnceLock::new(),
+        }));
+
+        self.node
+            .set(node)
+            .map_err(|_| cannot_serve("the server already has a node"))
+    }
+
     pub(super) fn metrics(&self) -> Option<&HttpMetrics> {
         self.node.get().map(|node| &node.metrics)
     }
@@ -131,7 +174,7 @@ impl Shared {
 
         // The startup code cannot finish on a node that applies nothing.
         if let Ok(node) = self.node()
-            && let Some(cause) = health::why_not_applying(node).await
+            && let Some(cause) = node.why_not_applying().await
         {
             return Err(Problem::new(Code::NotReady, cause));
         }
@@ -151,6 +194,10 @@ impl AsRef<Budget> for Shared {
     }
 }
 
+fn cannot_serve(why: impl ToString) -> ServeError {
+    ServeError::Node(why.to_string())
+}
+
 pub(super) fn starting() -> Problem {
     let detail = "the node is opening its log or joining its cluster: try again later. If this lasts, its log says what it waits for";
     Problem::new(Code::Starting, detail)
@@ -165,9 +212,9 @@ pub(super) struct NodeState {
     pub(super) id: NodeId,
     pub(super) api: Api,
     pub(super) metrics: HttpMetrics,
-    pub(super) streams: super::log::Streams,
-    pub(super) pacing: super::pacing::Pacing,
-    pub(super) predecessors: super::predecessors::Predecessors,
+    pub(super) streams: Streams,
+    pub(super) pacing: Pacing,
+    pub(super) predecessors: Predecessors,
     pub(super) sql_queries: Semaphore,
     stop: watch::Receiver<bool>,
     cluster: OnceLock<Cluster>,
@@ -190,49 +237,6 @@ impl FromRequestParts<Arc<Shared>> for Node {
 }
 
 impl Node {
-    /// Stores the node in `shared`, and returns all routes.
-    pub(super) async fn attach(
-        shared: &Arc<Shared>,
-        node: NodeHandle,
-        mut api: Api,
-    ) -> Result<Router, ServeError> {
-        let failed = |error: &dyn std::fmt::Display| ServeError::Node(error.to_string());
-        let raft = match node {
-            NodeHandle::Raft(raft) => raft,
-            NodeHandle::Actor(actor) => Raft::from_addr(actor).await.map_err(|e| failed(&e))?,
-        };
-        shared.check_client_ca(raft.tls_ca())?;
-
-        if let Some(url) = &shared.url {
-            raft.advertise_url(url);
-        }
-        if let Some(file) = &shared.access.token_file {
-            raft.add_warning_source(&file.warnings);
-        }
-        raft.add_warning_source(&shared.listener_warnings);
-
-        api.restrict_to(&raft);
-        let router = routes::router(shared, Some(&mut api));
-        let node = Self(Arc::new(NodeState {
-            id: raft.status().await.map_err(|e| failed(&e))?.id,
-            metrics: HttpMetrics::of(&raft).ok_or_else(|| failed(&NodeEnded::default()))?,
-            raft: Arc::new(raft),
-            api,
-            streams: Default::default(),
-            pacing: Default::default(),
-            predecessors: Default::default(),
-            sql_queries: Semaphore::new(super::sql::MAX_RUNNING_QUERIES),
-            stop: shared.stop.subscribe(),
-            cluster: OnceLock::new(),
-        }));
-
-        shared
-            .node
-            .set(node)
-            .map_err(|_| failed(&"the server already has a node"))?;
-        Ok(router)
-    }
-
     /// Returns the node's cluster. In a new cluster, this waits for the first leader, for up to `propose_timeout`.
     pub(super) async fn cluster(&self) -> Result<&Cluster, Problem> {
         if let Some(cluster) = self.cluster.get() {
@@ -256,6 +260,12 @@ impl Node {
         }))
     }
 
+    /// Returns the warning that explains why the node does not serve.
+    pub(super) async fn why_not_applying(&self) -> Option<HealthWarning> {
+        let answer = timeout(HEALTH_TIMEOUT, self.raft.health()).await;
+        answer.ok()?.ok()?.warnings.into_iter().find(stops_applying)
+    }
+
     /// Waits until the node was shut down or has left its cluster. A node that has only failed has not ended.
     pub(super) async fn ended(&self) {
         if self.raft.ended().await.is_err()
@@ -276,6 +286,24 @@ impl Node {
             _ = stop.wait_for(|stop| *stop) => NodeEnded::default().into(),
         }
     }
+}
+
+fn stops_applying(warning: &HealthWarning) -> bool {
+    matches!(
+        warning,
+        HealthWarning::DatabaseLocked { .. }
+            | HealthWarning::StateMachineStuck { .. }
+            | HealthWarning::ProgramTooOld { .. }
+            | HealthWarning::Outvoted { .. }
+            | HealthWarning::ReplicasDiffer {
+                is_in_minority: true,
+                ..
+            }
+            | HealthWarning::ReplicasDiffer {
+                is_in_doubt: true,
+                ..
+            }
+    )
 }
 
 /// The first digits of a cluster id. Indexes and session ids repeat in other clusters, including one that was recovered

@@ -10,8 +10,8 @@ use http::header::ORIGIN;
 use raft_actor::errors::NodeEnded;
 use tower_service::Service as _;
 
-use super::request::wants_events;
-use super::{Access, commands, events};
+use super::request::{proposal_id, wants_events};
+use super::{Access, events};
 use crate::wire::{Code, Problem};
 
 /// The routes that only read, although their method is `POST`.
@@ -30,7 +30,7 @@ impl RequestSummary {
         Self {
             only_reads: request.method().is_safe() || QUERY_PATHS.contains(&request.uri().path()),
             wants_events: wants_events(request.headers()),
-            proposal: commands::proposal_id(request),
+            proposal: proposal_id(request),
             origin: request.headers().get(ORIGIN).cloned(),
         }
     }

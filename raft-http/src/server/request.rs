@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::budget::{Budget, Counted};
 use super::response::JSON;
-use crate::wire::{Code, MAX_BODY_BYTES, Problem};
+use crate::wire::{Code, MAX_BODY_BYTES, PROPOSAL_HEADER, Problem};
 
 /// How long a client may take to send a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -59,6 +59,17 @@ pub(super) fn wants_events(headers: &HeaderMap) -> bool {
         .iter()
         .flat_map(|value| value.to_str())
         .any(|types| types.to_ascii_lowercase().contains("text/event-stream"))
+}
+
+/// Returns the proposal that a request is about, as the client wrote it.
+pub(super) fn proposal_id(request: &Request) -> Option<String> {
+    let in_header = request
+        .headers()
+        .get(PROPOSAL_HEADER)
+        .and_then(|id| id.to_str().ok());
+    in_header
+        .or(request.uri().path().strip_prefix("/v1/proposals/"))
+        .map(str::to_owned)
 }
 
 /// The parameters of the query string. `T` should deny unknown fields, so that a misspelt `dry_run` changes nothing.

@@ -17,15 +17,14 @@ use utoipa::openapi::{Content, OpenApi, Ref, ResponseBuilder};
 use utoipa_axum::router::OpenApiRouter;
 
 use super::access::{Credentials, Peer};
-use super::dashboard::Dashboard;
 use super::node::{Shared, starting};
 use super::observe::{Administrative, observe};
-use super::request::{receive, wants_events};
+use super::request::{proposal_id, receive, wants_events};
 use super::response::{JSON, PROBLEM_JSON};
 use super::tokens::end_when_revoked;
 use super::{
-    Api, Right, admin, backup, budget, cluster, commands, compare, cursors, events, health, log,
-    queries, sql,
+    Api, Right, admin, backup, budget, cluster, commands, compare, cursors, dashboard, events,
+    health, log, queries, sql,
 };
 use crate::wire::{Code, Problem};
 
@@ -122,8 +121,8 @@ fn guarded_routes(shared: &Arc<Shared>, api: Option<&mut Api>) -> Router {
         async || Problem::new(Code::MethodNotAllowed, "the header Allow lists the methods");
     let not_found = async || Problem::new(Code::NotFound, "/v1/openapi.json lists the routes");
     let dashboard = match &api {
-        Some(api) => api.dashboard.as_ref().map(Dashboard::routes),
-        None => Some(Dashboard::while_starting().routes()),
+        Some(api) => api.dashboard.as_ref().map(dashboard::routes),
+        None => Some(dashboard::routes_while_starting()),
     };
     let mut router = router
         .merge(dashboard.unwrap_or_default())
@@ -167,7 +166,7 @@ async fn guard(
     request: Request,
     next: Next,
 ) -> Response {
-    let proposal = commands::proposal_id(&request);
+    let proposal = proposal_id(&request);
 
     let peer = request.extensions().get::<Peer>();
     let admitted = match group {

@@ -14,7 +14,7 @@ use serde_json::json;
 use tokio::time::timeout;
 use utoipa_axum::routes;
 
-use super::connection::Activity;
+use super::activity::Activity;
 use super::node::{Node, Shared};
 use super::queries::client_gone;
 use super::request::{Body, Nothing, Query, invalid};
@@ -24,8 +24,6 @@ use crate::wire::{Base64, Code, Problem, SqlQuery, SqlRows, SqlWrite, SqlWritten
 
 const DEFAULT_TIMEOUT_MS: u32 = 30_000;
 const MAX_TIMEOUT_MS: u32 = 600_000;
-/// The program's own reads use the same connections.
-pub(super) const MAX_RUNNING_QUERIES: usize = 2;
 
 pub(super) fn query_routes() -> Routes {
     Routes::new().routes(routes!(query_sql))

@@ -19,8 +19,8 @@ use serde::Deserialize;
 use tokio::sync::oneshot;
 use utoipa_axum::routes;
 
+use super::activity::Activity;
 use super::budget::Counted;
-use super::connection::Activity;
 use super::node::{Cluster, Node, Shared};
 use super::request::{Body, Query, media_type};
 use super::response::Reply;
