@@ -1,8 +1,14 @@
 //! The server: a listener with threads of its own, or a router for an existing axum application.
 //!
-//! A request passes through `listener.rs` and `connection_tasks.rs` (the limit of connections), `connection.rs` (timeouts),
-//! `observe.rs` (metrics and the log), `routes.rs` (which permission a route needs), `access.rs` (whether the client has
-//! it) and `request.rs` (limits on the body) to its handler.
+//! The folders are layers. Each uses only those below it, and `error.rs` and `platform.rs`:
+//!
+//! 1. `service` runs a whole program around a [`Server`].
+//! 2. `listener` accepts connections, and passes their requests to the routes.
+//! 3. `routes` checks the permission that a request needs, and calls its handler.
+//! 4. `node` has the state that the handlers share.
+//! 5. `api` has what the program offers: its commands, queries and own routes.
+//! 6. `access` decides what a client may do.
+//! 7. `protocol` reads requests and writes responses, within limits.
 //!
 //! Invariants:
 //! - The server uses only the public API of raft-actor, and sends the node nothing while it is idle.
@@ -10,48 +16,15 @@
 //! - No log line and no response contains a token or a query string.
 
 mod access;
-mod activity;
-mod admin;
 mod api;
-#[cfg(feature = "cli")]
-mod args;
-mod backup;
-mod budget;
-mod cluster;
-mod commands;
-mod compare;
-mod config;
-mod connection;
-mod connection_tasks;
-mod cursors;
-mod dashboard;
 mod error;
-mod events;
-mod health;
 mod listener;
-mod log;
 mod node;
-mod observe;
-mod overdue;
-mod pacing;
-mod panics;
 mod platform;
-mod predecessors;
-mod prediction;
-mod queries;
-mod request;
-mod response;
+mod protocol;
 mod routes;
 #[cfg(feature = "cli")]
 mod service;
-mod sql;
-#[cfg(feature = "cli")]
-mod stderr;
-mod streams;
-mod strict;
-mod tls;
-mod tokens;
-mod verdict;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -61,21 +34,19 @@ use tokio::sync::watch;
 
 pub use access::{Access, Right};
 pub use api::{Api, Codec};
-#[cfg(feature = "cli")]
-pub use args::HttpArgs;
 /// The version of axum that [`router`] and [`Api::routes`] use.
 ///
 /// Needs the feature `server`.
 pub use axum;
-pub use config::HttpConfig;
 pub use error::ServeError;
+pub use listener::config::HttpConfig;
 pub use node::NodeHandle;
 use node::Shared;
 #[cfg(feature = "cli")]
-pub use service::{ActorProgram, Service, exit_code};
-#[cfg(feature = "cli")]
 #[doc(hidden)]
-pub use stderr::StderrQueue;
+pub use service::StderrQueue;
+#[cfg(feature = "cli")]
+pub use service::{ActorProgram, HttpArgs, Service, exit_code};
 
 /// Serves `node` at an address, or with an [`HttpConfig`]. This is [`Server::bind`] followed by [`Server::attach`].
 ///

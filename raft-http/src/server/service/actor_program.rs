@@ -8,7 +8,7 @@ use raft_actor::{BytesStateMachine, Raft, RaftActor};
 use tokio::sync::{oneshot, watch};
 
 use super::actor_thread::{ProgramStatus, ServiceStatus, StartRequest};
-use crate::Api;
+use crate::server::api::Api;
 
 /// Lets the code of [`Service::run_actors`](super::Service::run_actors) start its node, and learn of the shutdown.
 ///

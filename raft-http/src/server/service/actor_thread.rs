@@ -22,8 +22,8 @@ use tokio::time::timeout;
 use super::failure::{Failure, text_with_causes};
 use super::program::{AnyMachine, NodeParts, RunningProgram};
 use super::{ActorProgram, TASK_EXIT_TIMEOUT};
-use crate::Api;
-use crate::server::panics::panic_message;
+use crate::server::api::Api;
+use crate::server::api::panics::panic_message;
 
 /// How long the program can finish its requests. This is the default timeout of a proposal.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);

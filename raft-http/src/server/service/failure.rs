@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use raft_actor::Fatal;
 
-use crate::ServeError;
+use crate::server::error::ServeError;
 
 /// The exit code that tells a supervisor not to restart the program.
 const CANNOT_START: u8 = 2;

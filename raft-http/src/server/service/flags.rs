@@ -8,7 +8,7 @@ use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use raft_actor::service::{Before, Extraction};
 
-use crate::server::args::variable;
+use super::args::variable;
 
 /// Add these flags after the program's own and those of the server.
 #[derive(Debug, Default)]

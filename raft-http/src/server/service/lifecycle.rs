@@ -19,11 +19,11 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use super::actor_thread::ActorThread;
-use super::exit_code;
 use super::failure::Failure;
 use super::program::{NewApi, NodeParts, Program, RunningProgram};
-use super::{Hooks, Service, Task, locate};
-use crate::{ServeError, Server};
+use super::{Hooks, Service, Task, exit_code, locate};
+use crate::server::Server;
+use crate::server::error::ServeError;
 
 const READINESS_INTERVAL: Duration = Duration::from_millis(20);
 

@@ -6,10 +6,12 @@
 
 mod actor_program;
 mod actor_thread;
+mod args;
 mod failure;
 mod flags;
 mod lifecycle;
 mod program;
+mod stderr;
 
 use std::io::{self, IsTerminal as _};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -24,12 +26,17 @@ use tokio::runtime::Runtime;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-use super::{Api, HttpArgs, HttpConfig, ServeError, Server, StderrQueue};
+use crate::server::Server;
+use crate::server::api::Api;
+use crate::server::error::ServeError;
+use crate::server::listener::config::HttpConfig;
 pub use actor_program::ActorProgram;
+pub use args::HttpArgs;
 pub use failure::exit_code;
 use failure::{Failure, error_line, exit_at_start};
 use flags::ServiceFlags;
 use program::{NodeParts, Program};
+pub use stderr::StderrQueue;
 
 /// How long the program's blocking work can delay the exit.
 const TASK_EXIT_TIMEOUT: Duration = Duration::from_secs(1);

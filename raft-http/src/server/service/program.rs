@@ -11,7 +11,7 @@ use raft_actor::{BytesStateMachine, Config, Fatal, Raft, RaftActor, StartError, 
 
 use super::actor_thread::{ActorCode, ActorThread};
 use super::failure::Failure;
-use crate::Api;
+use crate::server::api::Api;
 
 pub(super) enum Program<'a> {
     Machine(NodeParts<'a>),
