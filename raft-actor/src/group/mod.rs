@@ -41,7 +41,7 @@ use crate::group::membership::joining::{Admissions, Invitations, MemberSearch};
 use crate::group::membership::leaving::LeaveState;
 use crate::group::membership::requests::PendingRequests;
 use crate::group::snapshots::SnapshotSchedule;
-use crate::group::snapshots::healing::Healing;
+use crate::group::snapshots::damage::Healing;
 use crate::group::snapshots::incoming::IncomingSnapshots;
 use crate::group::status::observer::StatusPublisher;
 use crate::group::status::report::exchange::Reporter;

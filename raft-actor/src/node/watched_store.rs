@@ -13,7 +13,7 @@ use raft_storage::{
 
 use crate::error::storage::{is_damage, is_unreadable};
 use crate::group::event_loop::event::Event;
-use crate::group::integrity::damage::DamagedPart;
+use crate::group::snapshots::damage::watch::DamagedPart;
 use crate::group::view::ports::CheckPosition;
 use crate::node::Node;
 

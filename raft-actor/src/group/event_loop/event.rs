@@ -10,10 +10,10 @@ use raft_net::{
 use raft_storage::{ReadEntries, StorageError};
 
 use crate::errors::SnapshotError;
-use crate::group::integrity::damage::DamagedPart;
 use crate::group::membership::joining::Reachability;
 use crate::group::membership::leaving::LeaveResult;
 use crate::group::membership::requests::{Op, Requester};
+use crate::group::snapshots::damage::watch::DamagedPart;
 use crate::group::snapshots::shorten::ShortenReply;
 use crate::group::status::report::exchange::ReportCaller;
 use crate::group::view::messages::inquiry::{InquiryAnswer, JoinRequest};

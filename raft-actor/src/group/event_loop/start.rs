@@ -28,7 +28,7 @@ use crate::group::membership::leaving::LeaveState;
 use crate::group::membership::only_voter::describe_only_member;
 use crate::group::membership::requests::PendingRequests;
 use crate::group::snapshots::checkpoints::MARGIN_FACTOR;
-use crate::group::snapshots::healing::Healing;
+use crate::group::snapshots::damage::Healing;
 use crate::group::snapshots::incoming::IncomingSnapshots;
 use crate::group::snapshots::pace::PaceControl;
 use crate::group::snapshots::progress::SnapshotProgress;

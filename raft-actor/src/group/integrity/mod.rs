@@ -2,4 +2,3 @@
 
 pub(crate) mod compare;
 pub(crate) mod conversion;
-pub(crate) mod damage;

@@ -15,7 +15,7 @@ use crate::machine::snapshot_file::SnapshotKind;
 struct SnapshotNeeds {
     /// A checkpoint would delete a full snapshot of the database that may be needed again.
     are_checkpoints_paused: bool,
-    /// A follower needs entries or a snapshot that are [damaged](crate::group::integrity::damage) on this node.
+    /// A follower needs entries or a snapshot that are [damaged](crate::group::snapshots::damage) on this node.
     is_follower_waiting: bool,
     /// The database is damaged, or was damaged before a restart.
     must_check_database: bool,

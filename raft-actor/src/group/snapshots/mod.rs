@@ -12,9 +12,8 @@
 //! - If a snapshot cannot be written or read back, the node logs this and tries again later. The log keeps its entries.
 
 pub(crate) mod checkpoints;
-pub(crate) mod damaged_database;
+pub(crate) mod damage;
 mod due;
-pub(crate) mod healing;
 pub(crate) mod incoming;
 pub(crate) mod margin;
 pub(crate) mod pace;

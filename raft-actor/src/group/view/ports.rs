@@ -114,7 +114,7 @@ pub(crate) enum Task {
         cluster: Option<ClusterId>,
         to: NodeId,
         address: Option<String>,
-        /// The id of the file to send. It differs from the snapshot's id if the file is a [substitute](crate::group::integrity::damage).
+        /// The id of the file to send. It differs from the snapshot's id if the file is a [substitute](crate::group::snapshots::damage).
         file: LogId,
         message: InstallSnapshot,
     },

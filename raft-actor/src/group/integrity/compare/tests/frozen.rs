@@ -16,7 +16,7 @@ use raft_storage::notes::{
 };
 
 use super::*;
-use crate::group::snapshots::healing::Healing;
+use crate::group::snapshots::damage::Healing;
 use crate::machine::disk::damage::Damage;
 use crate::machine::stack::DropOnLargeStack;
 use crate::metrics::Registry;

@@ -1,23 +1,4 @@
-//! Repairs a damaged log or snapshot while the node runs.
-//!
-//! The state in memory or in the database is intact, so the node can replace a damaged snapshot with a new snapshot. A
-//! new snapshot also makes damaged entries unnecessary, and the log is compacted beyond them. Damage is found
-//! by ordinary reads and by a slow background check.
-//!
-//! A follower may need the damaged bytes, and the next commit may depend on that follower. So the node must be able to
-//! serve the follower without a further commit. It sends the current snapshot if that snapshot is intact and covers the
-//! damaged entries. Otherwise it sends a new full snapshot.
-//!
-//! Raft accepts a new snapshot only if an entry after the current snapshot is committed. If the current snapshot is
-//! damaged and there is no such entry, the node writes the same state to a *substitute* file. The substitute is used
-//! only for sending.
-//!
-//! The node cannot repair the database of a [`DiskStateMachine`](crate::DiskStateMachine), and only
-//! [reports](database) its damage.
-//!
-//! Invariants:
-//! - Only applied entries are removed, by an ordinary compaction. So a repair does not change how the node votes.
-//! - Without a state machine, the log is the only data, and is never compacted because of damage.
+//! Finds damage in the log and the snapshot, repeats the reads that have failed, and warns.
 
 use std::time::Duration;
 
@@ -25,6 +6,7 @@ use raft_core::quorum::majority;
 use raft_core::{Input, LogId, LogIndex, ReadFailure};
 use raft_storage::StorageError;
 
+use super::FOLLOWER_WAIT_TIME;
 use crate::group::Group;
 use crate::group::leadership::successor::Reason;
 use crate::group::view::ports::{CheckPosition, Ports, Task};
@@ -34,8 +16,6 @@ use crate::monitoring::HealthWarning;
 const HANDOVER_INTERVAL: Duration = Duration::from_secs(10);
 /// After this time without a new snapshot, the node no longer claims that it is healing.
 const STALL_TIME: Duration = Duration::from_secs(10);
-/// For how long after a failed attempt to serve a follower the node assumes that the follower still waits.
-pub(crate) const FOLLOWER_WAIT_TIME: Duration = Duration::from_secs(2);
 /// Before each pass, the background check pauses for the time that reading this many bytes would take.
 const REST_BYTES: u64 = 32 << 20;
 

@@ -1,23 +1,47 @@
-//! What snapshots must do about damage.
+//! Repairs a damaged log or snapshot while the node runs.
+//!
+//! The state in memory or in the database is intact, so the node can replace a damaged snapshot with a new snapshot. A
+//! new snapshot also makes damaged entries unnecessary, and the log is compacted beyond them. Damage is found
+//! by ordinary reads and by a slow background check.
+//!
+//! A follower may need the damaged bytes, and the next commit may depend on that follower. So the node must be able to
+//! serve the follower without a further commit. It sends the current snapshot if that snapshot is intact and covers the
+//! damaged entries. Otherwise it sends a new full snapshot.
+//!
+//! Raft accepts a new snapshot only if an entry after the current snapshot is committed. If the current snapshot is
+//! damaged and there is no such entry, the node writes the same state to a *substitute* file. The substitute is used
+//! only for sending.
+//!
+//! The node cannot repair the database of a [`DiskStateMachine`](crate::DiskStateMachine), and only
+//! [reports](database) its damage.
+//!
+//! Invariants:
+//! - Only applied entries are removed, by an ordinary compaction. So a repair does not change how the node votes.
+//! - Without a state machine, the log is the only data, and is never compacted because of damage.
 
-use std::time::Instant;
+pub(crate) mod database;
+pub(crate) mod watch;
+
+use std::time::{Duration, Instant};
 
 use raft_core::{LogId, LogIndex, RequestId};
 use raft_storage::ReadEntries;
 
 use crate::error::storage::READ_RETRY_DELAY;
 use crate::group::Group;
-use crate::group::integrity::damage::FOLLOWER_WAIT_TIME;
 use crate::group::view::ports::{CheckPosition, Ports};
 use crate::machine::snapshot_file::substitute_id;
 use crate::monitoring::HealthWarning;
 use crate::shared::message::NewLogStart;
 
+/// For how long after a failed attempt to serve a follower the node assumes that the follower still waits.
+const FOLLOWER_WAIT_TIME: Duration = Duration::from_secs(2);
+
 /// The known damage of a node, and the progress of its background check. See the [module documentation](self).
 #[derive(Default)]
 pub(crate) struct Healing {
     pub(crate) has_machine: bool,
-    pub(crate) database: crate::group::snapshots::damaged_database::DatabaseDamage,
+    pub(crate) database: crate::group::snapshots::damage::database::DatabaseDamage,
     pub(crate) log_through: Option<LogIndex>,
     pub(crate) snapshot: Option<LogIndex>,
     /// The substitute for the damaged snapshot, once it is written.
