@@ -132,6 +132,8 @@ type TlsSettings = (TlsFiles, BTreeMap<NodeId, TlsName>);
 
 /// The interval at which a node checks its timeouts. Timeouts are multiples of this interval.
 pub(crate) const TICK: Duration = Duration::from_millis(10);
+/// The longest time that a proposal may wait for its outcome.
+pub(crate) const MAX_TIMEOUT: Duration = Duration::from_hours(24);
 
 impl Config {
     /// Keeps a new cluster at library version 0 until an upgrade is allowed, to test the rules of that version.

@@ -28,13 +28,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::NodeFailure;
+use crate::group::commands::entries::OwnEntries;
 use crate::group::commands::proposals::queue::ProposalQueue;
 use crate::group::commands::proposals::router::ProposalRouter;
 use crate::group::commands::reads::PendingReads;
 use crate::group::commands::timer::TimerState;
 use crate::group::commands::upgrade::UpgradeState;
 use crate::group::event_loop::lifecycle::StopWaiters;
+use crate::group::integrity::compare::Comparer;
+use crate::group::integrity::conversion::Conversion;
+use crate::group::leadership::clock_warning::ClockWarning;
 use crate::group::leadership::handover::HandoverState;
+use crate::group::leadership::slow_disk::SlowDisk;
+use crate::group::leadership::wrong_clock::WrongClocks;
 use crate::group::membership::changes::Changes;
 use crate::group::membership::disk_loss::DiskLossCheck;
 use crate::group::membership::joining::{Admissions, Invitations, MemberSearch};
@@ -43,56 +49,70 @@ use crate::group::membership::requests::PendingRequests;
 use crate::group::snapshots::SnapshotSchedule;
 use crate::group::snapshots::damage::Healing;
 use crate::group::snapshots::incoming::IncomingSnapshots;
+use crate::group::snapshots::pace::PaceControl;
+use crate::group::snapshots::progress::SnapshotProgress;
+use crate::group::snapshots::rebuild::Rebuild;
+use crate::group::snapshots::space::SpaceMonitor;
+use crate::group::status::health::HealthMonitor;
 use crate::group::status::observer::StatusPublisher;
 use crate::group::status::report::exchange::Reporter;
 use crate::group::view::GroupView;
+use crate::group::view::history::History;
 use crate::group::view::outbox::PendingOutput;
 use crate::group::view::ports::Ports;
 use crate::group::view::refused::RefusalTracker;
 use crate::group::view::tick_clock::TickClock;
+use crate::metrics::NodeMetrics;
 use crate::shared::memory::SharedMemory;
 
-/// One member of a Raft group. See the [module documentation](self).
+/// One member of a Raft group. See the [module documentation](self). Its fields are in the order of the layers.
 pub(crate) struct Group<P: Ports> {
     pub(crate) ports: P,
-    /// The group's state that all of its feature modules can read.
     pub(crate) view: GroupView<P::Link>,
-    /// The writes and messages that are collected while an event is handled, and sent afterwards.
+    pub(crate) memory: Arc<SharedMemory>,
     pub(crate) outbox: PendingOutput,
     pub(crate) clock: TickClock,
+    metrics: NodeMetrics,
+    history: History,
+    refusals: RefusalTracker,
 
-    // The following fields track proposals and reads.
-    pub(crate) queue: Rc<ProposalQueue>,
-    pub(crate) router: ProposalRouter,
-    pub(crate) memory: Arc<SharedMemory>,
-    pub(crate) pending_reads: PendingReads,
+    queue: Rc<ProposalQueue>,
+    router: ProposalRouter,
+    pending_reads: PendingReads,
+    own_entries: OwnEntries,
+    timer: TimerState,
+    pub(crate) version_upgrade: UpgradeState,
 
-    // The following fields manage the membership of the cluster.
-    pub(crate) leader_requests: PendingRequests,
-    pub(crate) changes: Changes,
-    pub(crate) leave_state: LeaveState,
-    pub(crate) admissions: Admissions,
-    pub(crate) invitations: Invitations,
-    pub(crate) search: MemberSearch,
+    leader_requests: PendingRequests,
+    changes: Changes,
+    leave_state: LeaveState,
+    admissions: Admissions,
+    invitations: Invitations,
+    search: MemberSearch,
+    disk_loss_check: DiskLossCheck,
 
-    pub(crate) snapshots: SnapshotSchedule,
+    snapshots: SnapshotSchedule,
     /// The state of incoming snapshot transfers, which is shared with the threads that receive them.
     pub(crate) incoming_snapshots: Arc<IncomingSnapshots>,
-    pub(crate) healing: Healing,
-    pub(crate) comparer: crate::group::integrity::compare::Comparer,
-    pub(crate) conversion: integrity::conversion::Conversion,
-    pub(crate) pace: snapshots::pace::PaceControl,
-    pub(crate) version_upgrade: UpgradeState,
-    pub(crate) timer: TimerState,
-    pub(crate) system_clock: commands::entries::ClockState,
+    snapshot_progress: SnapshotProgress,
+    pub(crate) space: Arc<SpaceMonitor>,
+    pace: PaceControl,
+    healing: Healing,
+    rebuild: Rebuild,
+
+    pub(crate) comparer: Comparer,
+    conversion: Conversion,
+
     pub(crate) leader_handover: HandoverState,
-    pub(crate) slow_disk: crate::group::leadership::slow_disk::SlowDisk,
-    pub(crate) disk_loss_check: DiskLossCheck,
-    pub(crate) health: status::health::HealthMonitor,
+    slow_disk: SlowDisk,
+    pub(crate) wrong_clocks: WrongClocks,
+    clock_warning: ClockWarning,
+
+    health: HealthMonitor,
     pub(crate) observer: StatusPublisher,
-    pub(crate) reporter: Reporter,
-    pub(crate) refusals: RefusalTracker,
-    pub(crate) stop_waiters: StopWaiters,
+    reporter: Reporter,
+
+    stop_waiters: StopWaiters,
 }
 
 /// The result with which a node has stopped.

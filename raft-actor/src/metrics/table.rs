@@ -187,7 +187,7 @@ metrics! {
          resends them if necessary";
     "raft_replicas_differ": Gauge, Count, [],
         "1 if the replicas have computed different responses or states, else 0";
-    "raft_outvoted": Gauge, Count, [],
+    "raft_outvoted": Gauge, Count, [] => node.outvoted,
         "1 while the node does not serve because its state differs from the others' or is being rebuilt, else 0";
     "raft_timer_failing": Gauge, Count, [],
         "1 if the state machine's timer has failed or stayed due for 30 s, else 0";

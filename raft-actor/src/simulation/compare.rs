@@ -27,7 +27,7 @@ impl Node {
     /// The last comparison that this process has finished.
     #[must_use]
     pub fn last_comparison(&self) -> Option<&Comparison> {
-        self.group.comparer.last.as_ref()
+        self.group.comparer.last(self.group.view.now.instant).0
     }
 
     /// The warning about a difference in fingerprints or digests, if there is one.

@@ -623,7 +623,7 @@ impl Node {
     /// Whether the node would hand over later than usual, because other leaders have stalled recently.
     #[must_use]
     pub fn delays_handover(&self) -> bool {
-        self.group.leader_handover.stalls.count > 0
+        self.group.leader_handover.has_seen_stalls()
     }
 
     /// How long the peers must keep serving until the node counts all of them as reliable.
@@ -641,8 +641,7 @@ impl Node {
     /// Whether this process has handed over because of its clock.
     #[must_use]
     pub fn has_yielded_for_clock(&self) -> bool {
-        let clocks = &self.group.view.serving.wrong_clocks;
-        clocks.last_transfer.is_some()
+        self.group.wrong_clocks.has_transferred()
     }
 
     /// Whether the session of a proposal has expired in the node's ledger, which has then forgotten the outcome.

@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::batch_receiver::BatchReceiver;
 use super::{RETRY_PAUSE, Raft};
 use crate::api::unconfirmed::UnconfirmedCommands;
-use crate::group::commands::proposals::queue::MAX_TIMEOUT;
+use crate::config::MAX_TIMEOUT;
 use crate::message::{IdSource, OnBusy, Position};
 use crate::{
     CommandOutcome, Committed, Delivered, LogIndex, Propose, ProposeError, RaftActor,

@@ -1,29 +1,31 @@
-//! The leader's part in the [time of day](crate::ledger::time_of_day), and the warning about a wrong system clock.
+//! Appends the entries of a leader, with the log time and the [time of day](crate::ledger::time_of_day).
 //!
 //! Invariants:
 //! - Every request follows a reading of the system clock of the leader that has appended it.
 //! - A clock entry is appended only together with a request, so an idle cluster writes none.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::{Input, LogId, Term};
+use raft_core::{Input, LogId, Raft, Term};
 
 use crate::group::Group;
 use crate::group::view::log_clock::LogTime;
-use crate::group::view::ports::Ports;
+use crate::group::view::ports::{Ports, WakeReason};
 use crate::ledger::time_of_day::{ClockReading, MAX_DRIFT_MS, TIME_OF_DAY_VERSION};
 use crate::ledger::{Request, Versions};
-use crate::monitoring::HealthWarning;
-use crate::sessions::SessionId;
+use crate::sessions::{CloseSession, SessionId};
 use crate::shared::proposal::Proposed;
 
+/// The minimum time between two empty entries.
+const EMPTY_ENTRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The entries that this node has added by itself.
 #[derive(Default)]
-pub(crate) struct ClockState {
+pub(crate) struct OwnEntries {
     /// The term and the offset of the last reading that this node has appended.
-    written: Option<(Term, i64)>,
-    pub(crate) differs_since: Option<Instant>,
-    pub(crate) warning: Option<HealthWarning>,
+    last_reading: Option<(Term, i64)>,
+    next_empty_entry_at: Option<Instant>,
 }
 
 impl<P: Ports> Group<P> {
@@ -35,10 +37,10 @@ impl<P: Ports> Group<P> {
     }
 
     fn is_reading_due(&self, reading: ClockReading) -> bool {
-        let Some(term) = self.view.raft().map(|raft| raft.term()) else {
+        let Some(term) = self.view.raft().map(Raft::term) else {
             return false;
         };
-        if let Some((written_in, offset_ms)) = self.system_clock.written
+        if let Some((written_in, offset_ms)) = self.own_entries.last_reading
             && written_in == term
         {
             return offset_ms.abs_diff(reading.offset_ms()) >= MAX_DRIFT_MS;
@@ -89,7 +91,7 @@ impl<P: Ports> Group<P> {
     ) -> Option<Proposed> {
         let proposed = self.step(Input::Propose(entries));
         if let Some(Proposed::Appended { term, .. }) = proposed {
-            self.system_clock.written = Some((term, reading.offset_ms()));
+            self.own_entries.last_reading = Some((term, reading.offset_ms()));
         }
         proposed
     }
@@ -124,6 +126,29 @@ impl<P: Ports> Group<P> {
     /// Whether this node leads, and too many committed entries wait to be applied.
     pub(crate) fn is_lagging(&self) -> bool {
         self.view.leads() && self.memory.is_lagging(self.ports.applied().index)
+    }
+
+    /// Proposes an entry without effect, as for the [timer](crate::group::commands::timer), unless other entries wait to be applied.
+    pub(crate) fn propose_empty_entry(&mut self) {
+        let now = self.view.now.instant;
+        let applied = self.ports.applied().index;
+        let next_at = &mut self.own_entries.next_empty_entry_at;
+        let is_idle = self
+            .view
+            .raft()
+            .is_some_and(|raft| raft.last().index == applied);
+
+        if is_idle
+            && self.view.leader().is_some()
+            && self.queue.waiting_count() == 0
+            && next_at.is_none_or(|at| at <= now)
+        {
+            *next_at = Some(now + EMPTY_ENTRY_INTERVAL);
+            let (_, must_wake) = self.queue.close_session(CloseSession(SessionId(0)), || now);
+            if must_wake {
+                self.ports.wake(WakeReason::Proposals);
+            }
+        }
     }
 }
 
@@ -164,7 +189,8 @@ mod tests {
                 progress.term = applied_term;
             });
             let reading = node.group().read_clock();
-            node.group().system_clock.written = written_in.map(|term| (term, reading.offset_ms()));
+            node.group().own_entries.last_reading =
+                written_in.map(|term| (term, reading.offset_ms()));
             assert_eq!(
                 node.group().is_reading_due(reading),
                 expected,

@@ -15,11 +15,10 @@ use std::time::{Duration, Instant};
 use raft_core::{Input, LogIndex, ReadId, ReadReady, Rejection};
 use raft_net::{Answer as PeerAnswer, ForwardOutcome, NotApplied};
 
-use crate::config::TICK;
+use crate::config::{MAX_TIMEOUT, TICK};
 use crate::error::ReadTimeoutReason;
 use crate::errors::UnknownCause;
 use crate::group::Group;
-use crate::group::commands::proposals::queue::MAX_TIMEOUT;
 use crate::group::view::Lifecycle;
 use crate::group::view::ports::{Ports, WakeReason};
 use crate::ledger::Lookup;
@@ -310,7 +309,7 @@ impl<P: Ports> Group<P> {
             let stale = self.deliver_direct_reads(self.memory.direct_reads.acknowledged(), stale);
             self.deliver_reads(LogIndex::ZERO, None, stale);
         }
-        if self.is_outnumbered() {
+        if self.view.is_outnumbered() {
             for job in jobs.extract_if(.., |job| !job.is_for_operator) {
                 job.refuse(ReadError::Outnumbered);
             }

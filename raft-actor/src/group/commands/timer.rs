@@ -29,10 +29,7 @@ impl<P: Ports> Group<P> {
             return;
         };
 
-        let is_current = self
-            .view
-            .raft()
-            .is_some_and(|raft| raft.term() == applied.term);
+        let is_current = self.view.term() == applied.term;
         let last_applied = LogId::new(applied.term, applied.index);
         let is_pending = self
             .timer

@@ -22,12 +22,12 @@ use crate::group::view::ports::Ports;
 use crate::ledger::{ApplyProgress, RECORDS_VERSION, Versions};
 use crate::machine::codec::NESTED_OPTIONS_VERSION;
 use crate::message::versions::VersionStatus;
-use crate::monitoring::HealthWarning;
+use crate::monitoring::{HealthWarning, HistoryKind};
 use crate::shared::proposal::Proposed;
 
 /// The state that a node needs to switch the cluster to newer versions of the state machine and the library.
 pub(crate) struct UpgradeState {
-    pub(crate) is_automatic: bool,
+    is_automatic: bool,
     /// Whether the program has yet to finish its migrations.
     is_held: bool,
     /// Whether this process has led the cluster before its first command.
@@ -55,6 +55,10 @@ impl UpgradeState {
     pub(crate) fn allow_upgrade(&mut self) {
         tracing::info!("this node no longer holds the switch to newer versions");
         self.is_automatic = true;
+    }
+
+    pub(crate) fn holds_switch(&self) -> bool {
+        !self.is_automatic
     }
 
     /// Returns whether the switch was held back.
@@ -161,11 +165,12 @@ impl<P: Ports> Group<P> {
         }) = self.append_switch(to)
         {
             self.version_upgrade.last_switch = Some((term, to));
-            self.record_version_switch(to);
+            let cause = format!("all members support {to}");
+            self.record(HistoryKind::VersionSwitched, self.view.id, &cause, None);
             if is_new_cluster {
-                tracing::debug!(index = %first, "all members support {to}: switching the cluster to it");
+                tracing::debug!(index = %first, "{cause}: switching the cluster to it");
             } else {
-                tracing::info!(index = %first, "all members support {to}: switching the cluster to it");
+                tracing::info!(index = %first, "{cause}: switching the cluster to it");
             }
         }
     }
@@ -187,7 +192,7 @@ impl<P: Ports> Group<P> {
         let is_unapplied = |(term, to): (Term, Versions)| {
             term == applied.term && to.machine > applied.versions.machine
         };
-        let may_have_earlier_entries = view.raft().is_some_and(|raft| applied.term < raft.term());
+        let may_have_earlier_entries = applied.term < view.term();
         may_have_earlier_entries || self.version_upgrade.last_switch.is_some_and(is_unapplied)
     }
 
@@ -215,10 +220,9 @@ impl<P: Ports> Group<P> {
     pub(crate) fn version_status(&self) -> VersionStatus {
         let view = &self.view;
         let progress = self.ports.applied();
-        let members = view.raft().map(|raft| raft.configuration().members());
-        let missing = members
+        let missing = view
+            .members()
             .into_iter()
-            .flatten()
             .filter(|id| *id != view.id)
             .filter(|id| !supported_by(*id, view, false).supports(progress.supported))
             .collect();
@@ -237,8 +241,7 @@ impl<P: Ports> Group<P> {
 }
 
 fn voters<L>(view: &GroupView<L>) -> impl Iterator<Item = NodeId> {
-    let configuration = view.raft().map(|raft| raft.configuration());
-    configuration
+    view.configuration()
         .into_iter()
         .flat_map(|it| it.voters.union(&it.voters_outgoing).copied())
 }

@@ -1,7 +1,7 @@
 //! Passes each event, tick and message of the applier to the feature that handles it.
 
 use raft_core::{Input, LogIndex, ReadFailure};
-use raft_net::{Frame, Inbound};
+use raft_net::{Frame, Inbound, PeerEvent};
 use raft_storage::StorageError;
 
 use super::event::Event;
@@ -17,10 +17,7 @@ impl<P: Ports> Group<P> {
             Event::Started => self.handle_start(),
             Event::Tick => self.tick(),
             Event::FramesReceived(inbound) => self.handle_frames(inbound),
-            Event::ConnectionChanged(event) => {
-                self.observer.invalidate_view();
-                self.handle_peer_event(event);
-            }
+            Event::ConnectionChanged(event) => self.on_connection_changed(event),
             Event::SnapshotArrived(arrived, reply) => self.on_snapshot_arrived(arrived, reply),
             Event::SnapshotSent(sent) => self.on_snapshot_sent(sent),
             Event::SnapshotNotSent(to) => self.end_transfer(to, false),
@@ -35,7 +32,10 @@ impl<P: Ports> Group<P> {
                 });
                 self.step(Input::EntriesRead { request, result });
             }
-            Event::EntriesRead(None, result) => self.on_first_entry_read(result),
+            Event::EntriesRead(None, result) => {
+                let result = self.on_first_entry_read(result);
+                self.fail_on_error(result);
+            }
             Event::EntriesUnreadable(request, read) => {
                 self.healing
                     .on_read_failed(request, read, self.view.now.instant)
@@ -44,10 +44,7 @@ impl<P: Ports> Group<P> {
             Event::Checked(bytes, next) => self.on_checked(bytes, next),
             Event::MetadataWritten(then, result) => self.on_metadata_written(then, result),
             Event::SnapshotWritten { meta, result, took } => {
-                if result.is_ok() {
-                    self.record_snapshot_taken(meta.last, took);
-                }
-                self.on_snapshot_written(meta, result, took);
+                self.on_snapshot_written(meta, result, took)
             }
             Event::FromApplier(message) => self.handle_applier_message(message),
             Event::OwnSessionOpened(opened) => {
@@ -60,10 +57,7 @@ impl<P: Ports> Group<P> {
                 self.queue.on_notification_received();
                 self.flush_proposals();
             }
-            Event::BatchTimerExpired => {
-                self.router.is_hold_timer_set = false;
-                self.flush_proposals();
-            }
+            Event::BatchTimerExpired => self.on_batch_timer_expired(),
             Event::ReadsQueued => self.confirm_reads(),
             Event::AllowUpgrade => self.version_upgrade.allow_upgrade(),
             Event::TakeSnapshot(answer) => self.take_snapshot(answer),
@@ -98,7 +92,7 @@ impl<P: Ports> Group<P> {
                 reachability,
             } => self.admit_if_reached(request, certificate, reachability),
             Event::NodesFound(nodes) => self.on_nodes_found(nodes),
-            Event::OtherClusterFound(at) => self.search.on_other_cluster(at),
+            Event::OtherClusterFound(at) => self.search.on_other_cluster(at, &mut self.view),
             Event::InvitationAnswered {
                 address,
                 answer,
@@ -127,18 +121,36 @@ impl<P: Ports> Group<P> {
         self.expire_proposals();
         self.expire_and_retry_reads();
         self.request_first_read_index();
-        self.watch_damage();
+        self.continue_check();
+        self.review_failed_reads();
+        self.update_damage_warning();
         self.take_due_snapshot();
         self.maintain_members();
         self.check_versions();
         self.write_timer_entry();
-        self.check_system_clock();
+        self.clock_warning.update(&self.view);
         self.record_finding(Finding::Applied(self.ports.applied().index));
         self.compare_replicas();
         self.convert_in_turn();
         self.update_pace();
         self.invitations.answer_finished(&self.view);
         self.finish_reports();
+    }
+
+    fn on_connection_changed(&mut self, event: PeerEvent) {
+        let connected = match event {
+            PeerEvent::Connected { peer, .. } => Some(peer),
+            _ => None,
+        };
+
+        self.observer.invalidate_view();
+        let result = self.handle_peer_event(event);
+        self.fail_on_error(result);
+
+        if let Some(id) = connected {
+            self.send_report(id);
+            self.send_replica_status_to(id);
+        }
     }
 
     fn handle_frames(&mut self, inbound: Inbound) {
@@ -174,10 +186,10 @@ impl<P: Ports> Group<P> {
             FromDelivery::CapturedState(captured) => self.on_state_captured(captured),
             FromDelivery::CaptureUnsupported => self.snapshots.on_capture_unsupported(),
             FromDelivery::Restored { cluster, bytes } => {
-                self.snapshots.snapshot_bytes = bytes;
-                self.on_database_restored();
+                self.on_snapshot_restored(bytes);
                 if let Some(cluster) = cluster {
-                    self.check_snapshot_cluster(cluster);
+                    let result = self.check_snapshot_cluster(cluster);
+                    self.fail_on_error(result);
                 }
             }
             FromDelivery::Pinned(state) => self.on_state_pinned(*state),

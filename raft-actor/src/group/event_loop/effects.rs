@@ -133,7 +133,7 @@ impl<P: Ports> Group<P> {
         if let Some(from) = accepted_from
             && self.view.peers.contains_key(&from)
         {
-            self.observer.metrics.count_accepted_message(from);
+            self.metrics.count_accepted_message(from);
         }
         if elected {
             self.check_versions();
@@ -147,7 +147,7 @@ impl<P: Ports> Group<P> {
             Frame::Raft(Message::Open(OpenMessage::PreVote(vote)))
                 if self.ignores_pre_vote(from, &vote) => {}
             Frame::Raft(message) => {
-                self.reporter.history.note_transfer(&message);
+                self.history.note_transfer(&message);
                 let envelope = Envelope {
                     from,
                     to: self.view.id,
@@ -165,7 +165,7 @@ impl<P: Ports> Group<P> {
                 digest,
                 announced,
             } => {
-                let is_vote = !self.has_damaged_database(from);
+                let is_vote = !self.view.has_damaged_database(from);
                 self.forward_digest(from, index, DigestReport { digest, is_vote }, announced);
             }
             Frame::Manage { request, data } => self.handle_manage(from, request, &data),
@@ -193,11 +193,6 @@ impl<P: Ports> Group<P> {
         for (to, message) in left {
             self.send(to, message.into());
         }
-    }
-
-    /// Whether this node is the leader and has not been asked to leave the cluster.
-    pub(crate) fn will_remain_leader(&self) -> bool {
-        self.view.leads() && !self.leave_state.is_requested()
     }
 
     /// Sends a Raft message. The message may be lost, which Raft tolerates.
@@ -246,7 +241,8 @@ impl<P: Ports> Group<P> {
         if self.view.cluster.is_none() {
             match commit.entries.first() {
                 Some(entry) if entry.id.index == LogIndex(1) => {
-                    self.on_first_entry_committed(&entry.clone())
+                    let result = self.on_first_entry_committed(entry);
+                    self.fail_on_error(result);
                 }
                 _ => self.read_first_entry(),
             }

@@ -128,6 +128,12 @@ impl<P: Ports> Group<P> {
         self.publish_status();
     }
 
+    pub(super) fn fail_on_error(&mut self, result: Result<(), NodeFailure>) {
+        if let Err(why) = result {
+            self.fail(why);
+        }
+    }
+
     /// Reports the failure to the callers that are waiting for the node to stop. Later callers are answered
     /// immediately.
     fn report_failure(&mut self) {
@@ -230,8 +236,8 @@ impl<P: Ports> Group<P> {
             Lifecycle::Failed {
                 why: NodeFailure::Diverged { .. },
                 ..
-            } => std::time::Duration::from_millis(200),
-            _ => std::time::Duration::ZERO,
+            } => Duration::from_millis(200),
+            _ => Duration::ZERO,
         };
         self.ports.start(Task::CloseComponents(delay, mode));
     }
@@ -264,14 +270,14 @@ impl<P: Ports> Group<P> {
         then: AfterMetadataWrite,
         result: Result<(), StorageError>,
     ) {
-        match result {
-            Ok(()) => match then {
-                AfterMetadataWrite::StartRaft => self.start_protocol(),
-                AfterMetadataWrite::StopAsRemoved => self.stop_after_removal(),
-                AfterMetadataWrite::DoNothing => {}
-            },
-            Err(StorageError::Closed) => {}
-            Err(error) => self.fail(error.into()),
+        match (result, then) {
+            (Ok(()), AfterMetadataWrite::StartRaft) => {
+                let started = self.start_protocol();
+                self.fail_on_error(started);
+            }
+            (Ok(()), AfterMetadataWrite::StopAsRemoved) => self.stop_after_removal(),
+            (Ok(()), AfterMetadataWrite::DoNothing) | (Err(StorageError::Closed), _) => {}
+            (Err(error), _) => self.fail(error.into()),
         }
     }
 

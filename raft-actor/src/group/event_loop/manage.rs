@@ -1,6 +1,4 @@
-//! Tells apart the protocols that share the frames `Manage` and `Managed`.
-//!
-//! The data of these frames begins with a tag: a version and a kind. Tags are never reused.
+//! Passes the [messages](crate::group::view::messages) in the frames `Manage` and `Managed` to their features.
 
 use raft_core::NodeId;
 
@@ -30,7 +28,7 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    pub(crate) fn receive_report(&mut self, from: NodeId, data: &[u8]) {
+    fn receive_report(&mut self, from: NodeId, data: &[u8]) {
         if let Some((report, labels)) = StatusReport::decode(data) {
             self.receive_labels(from, labels);
             self.record_progress(from, &report);

@@ -11,42 +11,35 @@ use raft_net::{DiskState, LocalNode, Tls};
 use raft_storage::{LogStore, OpenedStore};
 
 use crate::config::TICK;
+use crate::group::Group;
 use crate::group::commands::proposals::queue::ProposalQueue;
 use crate::group::commands::proposals::router::ProposalRouter;
-use crate::group::commands::reads::PendingReads;
-use crate::group::commands::timer::TimerState;
 use crate::group::commands::upgrade::UpgradeState;
-use crate::group::event_loop::lifecycle::StopWaiters;
 use crate::group::integrity::compare::Comparer;
-use crate::group::integrity::conversion::Conversion;
 use crate::group::leadership::handover::HandoverState;
-use crate::group::membership::changes::Changes;
 use crate::group::membership::disk_loss::DiskLossCheck;
 use crate::group::membership::formation::create_protocol;
-use crate::group::membership::joining::{Admissions, Invitations, MemberSearch};
-use crate::group::membership::leaving::LeaveState;
+use crate::group::membership::joining::{Admissions, MemberSearch};
 use crate::group::membership::only_voter::describe_only_member;
 use crate::group::membership::requests::PendingRequests;
 use crate::group::snapshots::checkpoints::MARGIN_FACTOR;
 use crate::group::snapshots::damage::Healing;
 use crate::group::snapshots::incoming::IncomingSnapshots;
-use crate::group::snapshots::pace::PaceControl;
 use crate::group::snapshots::progress::SnapshotProgress;
 use crate::group::snapshots::retention::Retention;
 use crate::group::snapshots::space::SpaceMonitor;
 use crate::group::snapshots::{SnapshotSchedule, StoredSnapshot};
 use crate::group::status::observer::{PublishedState, StatusPublisher};
-use crate::group::status::report::exchange::Reporter;
 use crate::group::view::log_clock::LogClock;
 use crate::group::view::members::{FormationState, KnownMembers};
+use crate::group::view::messages::replica_status::ReplicaStatus;
 use crate::group::view::ports::Ports;
 use crate::group::view::refused::RefusalTracker;
 use crate::group::view::serving::Serving;
 use crate::group::view::tick_clock::TickClock;
 use crate::group::view::{GroupView, Lifecycle, Now};
-use crate::group::{Group, PendingOutput};
 use crate::machine::snapshot_file;
-use crate::metrics::Registry;
+use crate::metrics::{NodeMetrics, Registry};
 use crate::shared::integrity::Integrity;
 use crate::shared::link::Link;
 use crate::shared::memory::SharedMemory;
@@ -63,7 +56,7 @@ pub(crate) struct RecoveredGroup<L> {
     pub(crate) snapshot: StoredSnapshot,
     /// The index of the last entry in the log.
     pub(crate) last_index: LogIndex,
-    has_fingerprints: bool,
+    space: Arc<SpaceMonitor>,
 }
 
 /// The state that a group shares with the other components of its node.
@@ -157,6 +150,7 @@ impl<L: Link> RecoveredGroup<L> {
 
         let known = identity.known.unwrap_or_default();
         let recorded = known.about.get(&id).map(|about| about.address.clone());
+        let space = Arc::new(SpaceMonitor::new(&config, state));
         let view = GroupView {
             now,
             id,
@@ -175,10 +169,17 @@ impl<L: Link> RecoveredGroup<L> {
             log_clock,
             serving: Serving::new(progress, last),
             integrity: Integrity::of(&notes),
+            replica_status: ReplicaStatus {
+                ignores_responses: !config.compare_responses,
+                ..ReplicaStatus::default()
+            },
+            labels: (!config.labels.is_empty()).then(|| config.labels.clone()),
+            last_client_command: LogIndex::ZERO,
             has_known_leader: false,
             is_reading_first_entry: false,
             has_machine: state.has_machine,
-            space: Arc::new(SpaceMonitor::new(&config, state)),
+            is_on_disk: state.kind_on_disk.is_some(),
+            has_fingerprints: state.has_fingerprints,
             variants: state.variants,
             config,
         };
@@ -195,7 +196,7 @@ impl<L: Link> RecoveredGroup<L> {
                 kind_on_disk: state.kind_on_disk,
             },
             last_index: last,
-            has_fingerprints: state.has_fingerprints,
+            space,
         };
         Ok((start, store, cursors))
     }
@@ -216,14 +217,14 @@ impl<L: Link> RecoveredGroup<L> {
         GroupHandles {
             queue: Rc::new(queue),
             metrics,
-            published_state: PublishedState::new(),
+            published_state: Rc::default(),
             memory,
             snapshot_progress: SnapshotProgress::default(),
             incoming_snapshots: Arc::new(IncomingSnapshots {
                 snapshots: store.snapshots(),
                 has_machine: self.view.has_machine,
                 filter: Arc::default(),
-                space: Arc::clone(&self.view.space),
+                space: Arc::clone(&self.space),
             }),
         }
     }
@@ -293,10 +294,10 @@ impl<L: Link> RecoveredGroup<L> {
             queue: Rc::clone(&shared.queue),
             memory: Arc::clone(&shared.memory),
             admissions: Admissions::new(config, has_certificates, now.instant),
-            comparer: Comparer::new(&view, self.has_fingerprints, &shared.metrics),
-            conversion: Conversion::default(),
-            pace: PaceControl::default(),
-            invitations: Invitations::default(),
+            comparer: Comparer::new(&view, &shared.metrics),
+            conversion: Default::default(),
+            pace: Default::default(),
+            invitations: Default::default(),
             search: MemberSearch::new(config),
             snapshots: SnapshotSchedule::new(
                 view.id,
@@ -306,28 +307,31 @@ impl<L: Link> RecoveredGroup<L> {
                 now.instant,
             ),
             healing: Healing::new(view.has_machine),
-            pending_reads: PendingReads::default(),
+            pending_reads: Default::default(),
             leader_requests: PendingRequests::new(starts),
-            changes: Changes::default(),
-            leave_state: LeaveState::default(),
+            changes: Default::default(),
+            leave_state: Default::default(),
             version_upgrade: UpgradeState::new(config),
-            timer: TimerState::default(),
-            system_clock: Default::default(),
+            timer: Default::default(),
+            own_entries: Default::default(),
+            clock_warning: Default::default(),
+            wrong_clocks: Default::default(),
+            rebuild: Default::default(),
+            history: Default::default(),
+            metrics: NodeMetrics::new(&shared.metrics),
+            space: self.space,
+            snapshot_progress: shared.snapshot_progress.clone(),
             leader_handover: HandoverState::new(now.instant),
             slow_disk: Default::default(),
             disk_loss_check: DiskLossCheck::new(config.election_timeout_min, now.instant),
-            outbox: PendingOutput::default(),
+            outbox: Default::default(),
             health: Default::default(),
-            observer: StatusPublisher::new(
-                view.id,
-                &shared.metrics,
-                Rc::clone(&shared.published_state),
-            ),
-            reporter: Reporter::new(shared.snapshot_progress.clone(), &view.config.labels),
+            observer: StatusPublisher::new(view.id, Rc::clone(&shared.published_state)),
+            reporter: Default::default(),
             incoming_snapshots: Arc::clone(&shared.incoming_snapshots),
             refusals: RefusalTracker::new(&shared.metrics),
             view,
-            stop_waiters: StopWaiters::default(),
+            stop_waiters: Default::default(),
         }
     }
 }

@@ -5,10 +5,9 @@ use raft_core::{Input, Raft};
 use crate::config::TICK;
 use crate::group::Group;
 use crate::group::event_loop::event::Event;
-use crate::group::snapshots::incoming::SnapshotFilter;
+use crate::group::view::Now;
 use crate::group::view::ports::{Ports, ToDelivery, WriteResults};
 use crate::group::view::tick_clock::ElapsedTicks;
-use crate::group::view::{Lifecycle, Now};
 
 impl<P: Ports> Group<P> {
     /// Handles an event. This is the only entry point of the group, except for [`read`](Self::read), which only queues
@@ -53,6 +52,9 @@ impl<P: Ports> Group<P> {
     /// collected for the event.
     fn finish_event(&mut self) {
         self.outbox.sent_entries_to.clear();
+        if let Some(last) = self.outbox.accepted_snapshot.take() {
+            self.forget_fingerprint(last);
+        }
 
         let ElapsedTicks {
             ticks,
@@ -68,16 +70,19 @@ impl<P: Ports> Group<P> {
 
         self.continue_membership();
         self.update_peers();
+        if std::mem::take(&mut self.outbox.have_peers_changed) {
+            self.publish_labels();
+        }
         self.record_commit_index();
-        self.publish_snapshot_filter();
+        self.fail_on_error(self.publish_snapshot_filter());
 
         if self.view.life.has_ended() {
             self.outbox.clear();
         }
         if !self.outbox.writes.is_empty() {
-            self.observer
-                .on_writes_started(&self.outbox.writes, self.view.now.instant);
-            self.ports.write(std::mem::take(&mut self.outbox.writes));
+            let writes = std::mem::take(&mut self.outbox.writes);
+            self.on_writes_started(&writes);
+            self.ports.write(writes);
         }
 
         self.admissions.report_join_steps(&self.view);
@@ -90,9 +95,7 @@ impl<P: Ports> Group<P> {
 
         // Commit index notifications are sent last, because no caller waits for them. If more entries are expected
         // soon, those entries carry the commit index instead.
-        if !self.router.pacer.expects_next_batch(self.view.now.instant)
-            || !self.will_remain_leader()
-        {
+        if !self.expects_next_batch() || self.leave_state.is_requested() {
             for (to, message) in std::mem::take(&mut self.outbox.delayed) {
                 self.send(to, message.into());
             }
@@ -103,38 +106,6 @@ impl<P: Ports> Group<P> {
         self.publish_status();
     }
 
-    /// Updates the [`SnapshotFilter`] for the threads that receive snapshots. If those threads have refused a snapshot
-    /// because this node has committed more, checks that the log contains the snapshot's last entry. If it does not,
-    /// committed entries have diverged, and this node fails.
-    fn publish_snapshot_filter(&mut self) {
-        let Lifecycle::Running(raft) = &self.view.life else {
-            return;
-        };
-
-        let filter = SnapshotFilter {
-            term: raft.term(),
-            leader: raft.leader(),
-            commit_index: self
-                .wanted_snapshot()
-                .map_or(raft.commit(), |wanted| wanted.min(raft.commit())),
-            refusal: self.snapshot_refusal(),
-            cluster: self.view.cluster,
-            refused_snapshot: None,
-        };
-        let before = std::mem::replace(&mut *self.incoming_snapshots.lock_filter(), filter);
-
-        if let Some((leader, last)) = before.refused_snapshot
-            && raft.contradicts_committed(last)
-        {
-            let violation = raft_core::Violation::CommittedConflict {
-                leader,
-                term: raft.term(),
-                index: last.index,
-            };
-            self.fail(violation.into());
-        }
-    }
-
     /// Processes the results of earlier writes.
     fn handle_write_results(&mut self) {
         let WriteResults {
@@ -143,7 +114,7 @@ impl<P: Ports> Group<P> {
         } = self.ports.take_written();
 
         for (through, at) in &durable {
-            self.observer.on_writes_durable(*through, *at);
+            self.on_writes_durable(*through, *at);
         }
         if let Some(&(through, _)) = durable.last() {
             self.step(Input::Persisted { through });

@@ -83,26 +83,26 @@ impl<P: Ports> Group<P> {
     }
 
     fn is_turn_to_convert(&self) -> bool {
-        if !self.is_conversion_due() || self.other_voters().next().is_none() {
+        if !self.is_conversion_due() || self.view.other_voters().next().is_none() {
             return false;
         }
 
         let lets_this_node_go_first = |id: NodeId| {
             let serves = self.view.has_reported(id) && self.view.can_serve(id);
-            let wants_conversion = self.wants_conversion(id);
+            let wants_conversion = self.view.wants_conversion(id);
             serves && wants_conversion.is_some_and(|wants| !wants || id > self.view.id)
         };
         self.view.has_recent_state()
             && self.view.integrity.serves()
-            && !self.is_database_damaged()
+            && !self.view.integrity.has_damaged_database()
             && !self.snapshots.uses_disk()
             && !self.is_comparing()
-            && self.other_voters().all(lets_this_node_go_first)
+            && self.view.other_voters().all(lets_this_node_go_first)
     }
 
     pub(crate) fn conversion_warning(&self) -> Option<HealthWarning> {
         let due_since = self.conversion.due_since?;
-        let cause = if self.other_voters().next().is_none() {
+        let cause = if self.view.other_voters().next().is_none() {
             "restart this node, which then adds them before it serves. As the only voter, it cannot do that now"
         } else if self.view.now.instant >= due_since + LONG_WAIT && !self.view.serving.is_converting
         {

@@ -1,9 +1,8 @@
 //! Warns if this node's system clock differs from those of most peers.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use crate::group::Group;
-use crate::group::view::ports::Ports;
+use crate::group::view::GroupView;
 use crate::monitoring::HealthWarning;
 
 /// A node warns if its clock is this far from the clocks of most peers. The rest of 5 s allows for a report's delay.
@@ -11,30 +10,36 @@ pub(crate) const MAX_CLOCK_ERROR_MS: u64 = 4500;
 /// A difference counts only if it lasts this long, because reports from before a pause can still arrive.
 pub(crate) const MIN_DIFFERENCE_TIME: Duration = Duration::from_secs(2);
 
-impl<P: Ports> Group<P> {
-    /// Compares this node's system clock with those of its peers. Called with every tick.
-    pub(crate) fn check_system_clock(&mut self) {
-        let now = self.view.now.instant;
-        let state = &mut self.system_clock;
+#[derive(Default)]
+pub(crate) struct ClockWarning {
+    differs_since: Option<Instant>,
+    warning: Option<HealthWarning>,
+}
 
-        let differences = self
-            .view
+impl ClockWarning {
+    pub(crate) fn get(&self) -> Option<HealthWarning> {
+        self.warning
+    }
+
+    /// Compares this node's system clock with those of its peers. Called with every tick.
+    pub(crate) fn update<L>(&mut self, view: &GroupView<L>) {
+        let now = view.now.instant;
+        let differences = view
             .peers
             .keys()
-            .filter_map(|id| self.view.clock_difference_ms(*id));
+            .filter_map(|id| view.clock_difference_ms(*id));
         let Some(ahead_ms) = find_clock_error_ms(differences) else {
-            state.differs_since = None;
-            state.warning = None;
+            *self = Self::default();
             return;
         };
 
-        let since = *state.differs_since.get_or_insert(now);
+        let since = *self.differs_since.get_or_insert(now);
         if now >= since + MIN_DIFFERENCE_TIME {
             let warning = HealthWarning::WrongClock { ahead_ms };
-            if state.warning.is_none() {
+            if self.warning.is_none() {
                 tracing::warn!("{warning}");
             }
-            state.warning = Some(warning);
+            self.warning = Some(warning);
         }
     }
 }

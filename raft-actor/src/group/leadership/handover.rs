@@ -46,7 +46,7 @@ impl LeaderStalls {
     pub(super) fn update<L>(&mut self, view: &GroupView<L>) {
         let now = view.now.instant;
         let max_lag = view.max_lag();
-        let leader = view.leader().and_then(|id| view.peers.get(&id)?.report());
+        let leader = view.leader().and_then(|id| view.report_of(id));
         let is_stalled = leader.is_some_and(|it| it.leads && !it.serves) && view.can_serve(view.id);
         if is_stalled {
             self.since.get_or_insert(now);
@@ -57,7 +57,7 @@ impl LeaderStalls {
         // Ignore short stalls, because a command that is slow on all nodes does not run at exactly the same time on
         // each node.
         if self.since.is_some_and(|since| now >= since + max_lag / 4) {
-            let term = view.raft().map(Raft::term).unwrap_or_default();
+            let term = view.term();
             if self.last_counted != term {
                 self.last_counted = term;
                 self.count += 1;
@@ -91,6 +91,7 @@ pub(crate) struct HandoverState {
     pub(crate) stalls: LeaderStalls,
     /// The earliest time at which a failed snapshot may cause the next transfer of the leadership.
     pub(super) next_snapshot_transfer_at: Instant,
+    pub(super) next_damage_transfer_at: Instant,
 }
 
 impl HandoverState {
@@ -102,7 +103,13 @@ impl HandoverState {
             successor_ready_since: None,
             stalls: LeaderStalls::default(),
             next_snapshot_transfer_at: now,
+            next_damage_transfer_at: now,
         }
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub(crate) fn has_seen_stalls(&self) -> bool {
+        self.stalls.count > 0
     }
 }
 
@@ -133,8 +140,8 @@ impl<P: Ports> Group<P> {
         };
         if urgent(report) != urgent(last) || now >= at + REPORT_INTERVAL {
             self.leader_handover.last_report = (report, now);
-            for id in self.view.peers.keys().copied().collect::<Vec<_>>() {
-                self.send_report(id);
+            if self.view.raft().is_some() {
+                self.send_to_all(&report.encode(self.view.labels.as_ref()));
             }
         }
     }
@@ -159,8 +166,11 @@ impl<P: Ports> Group<P> {
             is_stopping: view.life.running().is_none() || self.leave_state.is_requested(),
             unix_time_ms: view.now.unix_time_ms,
             has_wrong_clock: view.has_wrong_clock(view.id),
-            holds_switch: !self.version_upgrade.is_automatic,
-            snapshot_bytes: self.reporter.received_snapshot_bytes(),
+            holds_switch: self.version_upgrade.holds_switch(),
+            snapshot_bytes: self
+                .snapshot_progress
+                .bytes()
+                .map_or(0, |(received, _)| received),
             is_idle: !self.has_clients(),
         }
     }
@@ -168,8 +178,8 @@ impl<P: Ports> Group<P> {
     /// Sends this node's status report and its labels to a peer.
     pub(crate) fn send_report(&mut self, id: NodeId) {
         if self.view.raft().is_some() {
-            let labels = self.reporter.labels.as_ref();
-            self.send_without_answer(id, self.status_report().encode(labels));
+            let labels = self.view.labels.as_ref();
+            self.send_tagged(id, self.status_report().encode(labels));
         }
     }
 
@@ -291,7 +301,7 @@ impl<P: Ports> Group<P> {
             if id == view.id {
                 Some(raft.last())
             } else {
-                view.peers.get(&id)?.report()?.last
+                view.report_of(id)?.last
             }
         };
         better.clone().count() >= majority(voters.len())

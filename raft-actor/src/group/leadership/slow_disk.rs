@@ -14,16 +14,15 @@ use raft_core::LogIndex;
 
 use crate::group::Group;
 use crate::group::leadership::successor::Reason;
+use crate::group::membership::ranking::SLOW_FOLLOWER_SYNCS;
 use crate::group::view::ports::Ports;
 
 /// A sync is late if it ends this long after the commit, and has taken three times as long as the commit.
 const MIN_DELAY: Duration = Duration::from_millis(3);
 /// This many late syncs cause a transfer, once syncs have been late for [`MIN_DURATION`]. Each sync that is not late
 /// lowers the count by four.
-const MAX_LATE_SYNCS: u32 = 40;
+const MAX_LATE_SYNCS: u32 = 2 * SLOW_FOLLOWER_SYNCS;
 const MIN_DURATION: Duration = Duration::from_secs(2);
-/// A follower counts as slow from this many late syncs on.
-pub(crate) const SLOW_FOLLOWER_SYNCS: u32 = MAX_LATE_SYNCS / 2;
 /// The pause after the first transfer. Each of the next four transfers multiplies the pause by four.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
 /// Earlier transfers are forgotten this long after the end of the pause.

@@ -25,6 +25,9 @@ use crate::group::view::ports::Ports;
 /// because an election or an operator can return the leadership to this node at once.
 const SNAPSHOT_TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The minimum time between two transfers because of damage. The other nodes may be damaged too.
+const DAMAGE_TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Why a leader transfers the leadership by itself.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub(crate) enum Reason {
@@ -97,14 +100,30 @@ impl<P: Ports> Group<P> {
         true
     }
 
-    /// Checks the reasons for a transfer, the most urgent one first. Called on every tick. The modules `damage` and
-    /// `compare` check their own reasons.
+    /// Checks the reasons for a transfer, the most urgent one first. Called on every tick.
     pub(crate) fn review_leadership(&mut self) {
         self.transfer_leadership_if_stalled();
         self.transfer_leadership_if_snapshot_failed();
         self.transfer_leadership_if_clock_is_wrong();
         self.transfer_leadership_if_disk_is_slow();
         self.restrict_transfer_by_priority();
+    }
+
+    /// Lets another node lead if a follower needs entries that are damaged here, and repeats the reads that have failed.
+    /// Called on every tick.
+    pub(crate) fn review_failed_reads(&mut self) {
+        let now = self.view.now.instant;
+        if self.view.life.running().is_none() || !self.healing.is_retry_due(now) {
+            return;
+        }
+
+        let hands_over = self.healing.has_damaged_log()
+            && self.leader_handover.next_damage_transfer_at <= now
+            && self.hand_over(Reason::DamagedEntries);
+        if hands_over {
+            self.leader_handover.next_damage_transfer_at = now + DAMAGE_TRANSFER_INTERVAL;
+        }
+        self.retry_failed_reads(hands_over);
     }
 
     /// Tells Raft which peer may take over because of its higher priority, if any.
@@ -146,7 +165,7 @@ impl<P: Ports> Group<P> {
         {
             // The leader cannot take a snapshot either, so try again. The result tells the leader whether this node
             // could take over. A node with a damaged database already tries again, without pausing its checkpoints.
-            if !self.is_database_damaged() {
+            if !self.view.integrity.has_damaged_database() {
                 self.request_full_snapshot(LogIndex::ZERO, None);
             }
         } else if self.leader_handover.next_snapshot_transfer_at <= now

@@ -1,7 +1,7 @@
 //! Finds the voters whose system clocks are wrong, and transfers the leadership if the leader is one of them.
 //!
 //! A clock is *wrong* if a majority of all voters have recent clocks that agree with each other and differ from it. The
-//! [warning](crate::group::commands::entries) needs less: it also appears if it is unknown which clock is right.
+//! [warning](super::clock_warning) needs less: it also appears if it is unknown which clock is right.
 //!
 //! A leader hands over when its clock has differed by [`MAX_CLOCK_ERROR_MS`] for [`MIN_DIFFERENCE_TIME`]. The successor must
 //! be healthy and able to take snapshots. A peer's priority stops counting at a difference that is [`MEASURING_ERROR_MS`]
@@ -42,30 +42,53 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct WrongClocks {
-    pub(crate) peers: BTreeSet<NodeId>,
     /// Since when a majority has contradicted this node's own clock.
     own_since: Option<Instant>,
-    /// Whether that has lasted long enough to count.
-    pub(crate) is_own_wrong: bool,
-    pub(crate) last_transfer: Option<Transfer>,
+    last_transfer: Option<Transfer>,
 }
 
 /// A transfer that this node has begun because of its clock. It has succeeded if the term has ended since.
 #[derive(Clone, Copy)]
-pub(crate) struct Transfer {
+struct Transfer {
     term: Term,
     began: Instant,
     pause_after_success: Duration,
 }
 
 impl WrongClocks {
-    fn is_transfer_due(&self, term: Term, now: Instant) -> bool {
-        let is_paused = match self.last_transfer {
-            Some(last) if last.term < term => now < last.began + last.pause_after_success,
-            Some(last) => now < last.began + RETRY_DELAY,
-            None => false,
+    /// Updates the verdicts on all clocks.
+    fn check<L>(&mut self, view: &mut GroupView<L>) {
+        let Some(raft) = view.raft() else { return };
+        let voters = &raft.configuration().voters;
+        let now = view.now.instant;
+        let is_contradicted = |id, slack_ms| {
+            let was_wrong = view.serving.wrong_clocks.contains(&id);
+            view.is_contradicted(id, voters, was_wrong, slack_ms)
         };
-        self.is_own_wrong && !is_paused
+
+        let peers = view.peers.keys().copied();
+        let mut wrong: BTreeSet<_> = peers
+            .filter(|id| is_contradicted(*id, MEASURING_ERROR_MS))
+            .collect();
+        if !is_contradicted(view.id, 0) {
+            self.own_since = None;
+        } else if now >= *self.own_since.get_or_insert(now) + MIN_DIFFERENCE_TIME {
+            wrong.insert(view.id);
+        }
+        view.serving.wrong_clocks = wrong;
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub(crate) fn has_transferred(&self) -> bool {
+        self.last_transfer.is_some()
+    }
+
+    fn is_transfer_due(&self, term: Term, now: Instant) -> bool {
+        match self.last_transfer {
+            Some(last) if last.term < term => now >= last.began + last.pause_after_success,
+            Some(last) => now >= last.began + RETRY_DELAY,
+            None => true,
+        }
     }
 
     fn record_transfer(&mut self, term: Term, now: Instant) {
@@ -87,19 +110,6 @@ impl WrongClocks {
 }
 
 impl<L> GroupView<L> {
-    /// Returns how far this node's clock is ahead of that of node `id`, if that is known from a recent report.
-    pub(crate) fn clock_difference_ms(&self, id: NodeId) -> Option<i64> {
-        let reported = self
-            .peers
-            .get(&id)
-            .filter(|peer| peer.connected)
-            .and_then(|peer| peer.reported.as_ref()?.clock_difference_ms(self.now));
-        match reported {
-            None if id == self.id => Some(0),
-            _ => reported,
-        }
-    }
-
     /// Whether a majority contradicts the clock of node `id`, or would do so with an error of `slack_ms` in the
     /// measurements. If the clock `was_wrong`, the missing voters count towards that majority.
     fn is_contradicted(
@@ -135,45 +145,19 @@ impl<L> GroupView<L> {
             differing.clone().filter(agrees).count() >= needed
         })
     }
-
-    /// Updates the verdicts on all clocks.
-    fn check_clocks(&mut self) {
-        let Some(raft) = self.raft() else { return };
-        let voters = &raft.configuration().voters;
-        let previous = &self.serving.wrong_clocks;
-
-        let is_wrong = |id: &NodeId| {
-            self.is_contradicted(*id, voters, previous.peers.contains(id), MEASURING_ERROR_MS)
-        };
-        let peers = self.peers.keys().copied().filter(is_wrong).collect();
-        let is_own_contradicted = self.is_contradicted(self.id, voters, previous.is_own_wrong, 0);
-
-        let now = self.now.instant;
-        let state = &mut self.serving.wrong_clocks;
-        state.peers = peers;
-        if is_own_contradicted {
-            state.own_since.get_or_insert(now);
-        } else {
-            state.own_since = None;
-        }
-        state.is_own_wrong = state
-            .own_since
-            .is_some_and(|since| now >= since + MIN_DIFFERENCE_TIME);
-    }
 }
 
 impl<P: Ports> Group<P> {
     pub(super) fn transfer_leadership_if_clock_is_wrong(&mut self) {
-        self.view.check_clocks();
+        self.wrong_clocks.check(&mut self.view);
 
-        let Some(raft) = self.view.raft() else { return };
-        let term = raft.term();
+        let term = self.view.term();
         let now = self.view.now.instant;
-
-        if self.view.serving.wrong_clocks.is_transfer_due(term, now)
+        if self.view.has_wrong_clock(self.view.id)
+            && self.wrong_clocks.is_transfer_due(term, now)
             && self.hand_over(Reason::WrongClock)
         {
-            self.view.serving.wrong_clocks.record_transfer(term, now);
+            self.wrong_clocks.record_transfer(term, now);
         }
     }
 }
@@ -188,7 +172,10 @@ mod tests {
 
     /// Lets two seconds pass, and reports how far the clocks of the nodes 2 and 3 are ahead. Returns the nodes that
     /// should not lead.
-    fn report_clocks(view: &mut View, ahead_ms: [Option<i64>; 2]) -> Vec<u64> {
+    fn report_clocks(
+        (view, clocks): &mut (View, WrongClocks),
+        ahead_ms: [Option<i64>; 2],
+    ) -> Vec<u64> {
         view.now.instant += MIN_DIFFERENCE_TIME;
         for (id, ms) in (2..).map(NodeId).zip(ahead_ms) {
             let Some(ms) = ms else { continue };
@@ -200,7 +187,7 @@ mod tests {
             view.record_report(id, report);
         }
 
-        view.check_clocks();
+        clocks.check(view);
         (1..=3)
             .filter(|id| view.has_wrong_clock(NodeId(*id)))
             .collect()
@@ -216,45 +203,42 @@ mod tests {
             ([HOUR, None], &[]),
             ([Some(0), Some(4400)], &[3]),
         ] {
-            let view = &mut follower_view(NodeId(1));
+            let node = &mut (follower_view(NodeId(1)), WrongClocks::default());
             assert!(
-                !report_clocks(view, ahead_ms).contains(&1),
+                !report_clocks(node, ahead_ms).contains(&1),
                 "the difference must last"
             );
-            assert_eq!(report_clocks(view, ahead_ms), wrong, "{ahead_ms:?}");
+            assert_eq!(report_clocks(node, ahead_ms), wrong, "{ahead_ms:?}");
         }
     }
 
     #[test]
     fn a_clock_stays_wrong_while_a_voter_is_missing_until_it_is_corrected() {
-        let view = &mut follower_view(NodeId(1));
+        let node = &mut (follower_view(NodeId(1)), WrongClocks::default());
         for ahead_ms in [[HOUR, Some(0)], [None, None], [HOUR, None]] {
-            assert_eq!(report_clocks(view, ahead_ms), [2]);
+            assert_eq!(report_clocks(node, ahead_ms), [2]);
         }
-        assert!(report_clocks(view, [Some(0), None]).is_empty());
+        assert!(report_clocks(node, [Some(0), None]).is_empty());
     }
 
     #[test]
     fn a_node_keeps_its_own_verdict_while_the_remaining_clock_differs() {
-        let view = &mut follower_view(NodeId(1));
-        report_clocks(view, [HOUR, HOUR]);
+        let node = &mut (follower_view(NodeId(1)), WrongClocks::default());
+        report_clocks(node, [HOUR, HOUR]);
         for ahead_ms in [[HOUR, HOUR], [HOUR, None], [None, None], [None, HOUR]] {
-            assert_eq!(report_clocks(view, ahead_ms), [1], "{ahead_ms:?}");
+            assert_eq!(report_clocks(node, ahead_ms), [1], "{ahead_ms:?}");
         }
 
         // Without a majority, the verdict does not return. A difference that has not lasted is not kept either.
         for ahead_ms in [[None, Some(0)], [None, HOUR], [HOUR, HOUR], [None, HOUR]] {
-            assert!(report_clocks(view, ahead_ms).is_empty(), "{ahead_ms:?}");
+            assert!(report_clocks(node, ahead_ms).is_empty(), "{ahead_ms:?}");
         }
     }
 
     /// Returns the seconds between the transfers of a node that leads whenever `term_at` returns a term for a second.
     fn pauses(term_at: impl Fn(u64) -> Option<u64>) -> Vec<u64> {
         let start = Instant::now();
-        let mut state = WrongClocks {
-            is_own_wrong: true,
-            ..WrongClocks::default()
-        };
+        let mut state = WrongClocks::default();
         let mut transfers = Vec::new();
 
         for second in 0..3000 {

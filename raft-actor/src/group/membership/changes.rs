@@ -145,7 +145,7 @@ impl<P: Ports> Group<P> {
                 if matches!(kind, RequestKind::Change)
                     && let Some(outcome) = metrics_outcome(&result)
                 {
-                    self.observer.metrics.count_membership_change(outcome);
+                    self.metrics.count_membership_change(outcome);
                 }
                 self.report_result(origin, result);
             }
@@ -158,10 +158,7 @@ impl<P: Ports> Group<P> {
 
     /// Handles the end of a leadership transfer to `to`, whether or not it has succeeded.
     pub(crate) fn on_transfer_ended(&mut self, to: NodeId) {
-        let still_leads = self
-            .view
-            .raft()
-            .is_some_and(|raft| raft.role() == Role::Leader);
+        let still_leads = self.view.as_leader().is_some();
         if still_leads {
             tracing::info!(%to, "node {to} did not take over the leadership");
         } else {

@@ -2,23 +2,25 @@
 
 use std::collections::BTreeSet;
 
-use raft_core::{NodeId, Raft};
+use raft_core::NodeId;
 use raft_net::{DisconnectReason, PeerEvent, Refusal};
 
 use crate::NodeFailure;
 use crate::group::Group;
+use crate::group::membership::only_voter::check_not_old_copy;
 use crate::group::view::Lifecycle;
 use crate::group::view::departure::PeerExitDetector;
 use crate::group::view::members::ConfigurationStatus;
 use crate::group::view::peer::Peer;
 use crate::group::view::ports::Ports;
 use crate::shared::link::Link;
+use crate::shared::message::ToDelivery;
 
 impl<P: Ports> Group<P> {
     /// Handles a connection that was opened, lost or refused.
-    pub(crate) fn handle_peer_event(&mut self, event: PeerEvent) {
-        if self.fail_if_old_copy(&event) {
-            return;
+    pub(crate) fn handle_peer_event(&mut self, event: PeerEvent) -> Result<(), NodeFailure> {
+        if let Some(raft) = self.view.raft() {
+            check_not_old_copy(raft, &event)?;
         }
         self.record_attempt(&event);
 
@@ -26,7 +28,7 @@ impl<P: Ports> Group<P> {
             PeerEvent::Connected { peer: id, hello } => {
                 self.disk_loss_check.mark_verified_by(id);
                 let Some(peer) = self.view.peers.get_mut(&id) else {
-                    return;
+                    return Ok(());
                 };
 
                 peer.connected = true;
@@ -37,9 +39,7 @@ impl<P: Ports> Group<P> {
                 peer.reports_removal = false;
                 peer.exit_detector.on_connected();
 
-                self.send_report(id);
-                self.send_replica_status_to(id);
-                self.record_start(id, hello.starts);
+                peer.record.record_start(hello.starts);
                 self.record_connected(id);
 
                 if let Lifecycle::Forming { forming, .. } = &mut self.view.life {
@@ -62,7 +62,7 @@ impl<P: Ports> Group<P> {
                 self.update_exit_evidence(peer, |departure| departure.on_connection_lost(reset));
 
                 if let DisconnectReason::Refused(refusal) = reason {
-                    self.fail_if_refusal_is_proof(peer, &refusal);
+                    self.check_refusal(peer, &refusal)?;
                 }
             }
             PeerEvent::Unreachable {
@@ -77,9 +77,9 @@ impl<P: Ports> Group<P> {
             PeerEvent::Refused { peer, reason } => {
                 self.update_exit_evidence(peer, PeerExitDetector::on_connected);
                 self.mark_disconnected(peer, format!("the connection is refused: {reason}"));
-                self.fail_if_refusal_is_proof(peer, &reason);
+                self.check_refusal(peer, &reason)?;
                 self.disk_loss_check.stop_waiting_for(peer);
-                self.handle_refusal(peer, reason);
+                self.handle_refusal(peer, reason)?;
             }
             PeerEvent::Accepted { peer, .. } => {
                 self.router.on_connection_accepted(peer);
@@ -97,16 +97,17 @@ impl<P: Ports> Group<P> {
                 self.update_exit_evidence(peer, PeerExitDetector::on_inbound_closed);
                 // The peer connected to this node and then refused it.
                 if let DisconnectReason::Refused(refusal) = reason {
-                    self.fail_if_refusal_is_proof(peer, &refusal);
+                    self.check_refusal(peer, &refusal)?;
                 }
                 self.remove_provisional_peer(peer);
             }
             PeerEvent::ListenerFailed { reason } => {
                 tracing::error!("the listener failed: {reason}");
-                self.fail(NodeFailure::PartStopped("the listener"));
+                return Err(NodeFailure::PartStopped("the listener"));
             }
             PeerEvent::Turned { .. } => {}
         }
+        Ok(())
     }
 
     /// Remembers how the last attempt to connect has ended, so that the status can name the cause.
@@ -154,37 +155,38 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Fails this node if the refusal of a single peer proves that it must not use its data folder.
-    fn fail_if_refusal_is_proof(&mut self, peer: NodeId, refusal: &Refusal) {
+    /// Fails if the refusal of a single peer proves that it must not use its data folder.
+    fn check_refusal(&mut self, peer: NodeId, refusal: &Refusal) -> Result<(), NodeFailure> {
         // Only a member's refusal may stop this node, because any host that knows the cluster id can connect as a
         // provisional peer (one that is not in this node's log).
         if self.view.peers.get(&peer).is_none_or(|p| p.is_provisional) {
-            return;
+            return Ok(());
         }
 
-        self.fail_if_disk_lost_data(peer, refusal);
+        self.check_disk_loss(peer, refusal)?;
 
         // Copies of nodes can accept each other and elect a leader before they reach an original node. They then report
         // the original as a copy. So a node at its recorded address ignores that report if the peer has moved, or if
         // the peer has accepted this process before.
-        let members = self.view.raft().map(Raft::configuration);
+        let members = self.view.configuration();
         let recorded = members.and_then(|members| members.about.get(&peer));
         let addresses = self.ports.local().addresses(peer);
         let has_peer_moved =
             recorded.is_some_and(|member| addresses.iter().any(|at| *at != member.address));
-        let may_be_copy = self.refusals.has_moved
+        let may_be_copy = self.view.known_members.has_moved
             || (!has_peer_moved && !self.disk_loss_check.is_verified_by(peer));
 
         if may_be_copy && *refusal == (Refusal::CopyOfRunningNode { node: self.view.id }) {
             let refusal = Box::new(refusal.clone());
-            self.fail(NodeFailure::Refused { peer, refusal });
+            return Err(NodeFailure::Refused { peer, refusal });
         }
+        Ok(())
     }
 
     /// Handles a peer's refusal of this node. If a majority of the peers refuses it permanently, and this process has
     /// never taken part in the cluster, then the data folder or the configuration belongs to another cluster, and the
     /// node fails. If a majority reports that the node was removed, the node stops even if it has taken part.
-    fn handle_refusal(&mut self, id: NodeId, refusal: Refusal) {
+    fn handle_refusal(&mut self, id: NodeId, refusal: Refusal) -> Result<(), NodeFailure> {
         let is_permanent = is_permanent_refusal(&refusal, self.view.id);
         if let Some(peer) = self.view.peers.get_mut(&id) {
             peer.refuses = is_permanent;
@@ -195,8 +197,7 @@ impl<P: Ports> Group<P> {
         // since the snapshot. Former members do not answer, so they must not count toward the majority.
         let last = self
             .view
-            .raft()
-            .map(Raft::configuration)
+            .configuration()
             .filter(|configuration| configuration.contains(self.view.id));
         let counts = |id: &NodeId| last.is_none_or(|configuration| configuration.contains(*id));
         let members = || {
@@ -209,26 +210,24 @@ impl<P: Ports> Group<P> {
 
         let refusing = members().filter(|peer| peer.refuses).count();
         let others = members().count();
-        if others == 0 {
-            return;
-        }
-
-        if self.stop_if_removed(&refusal) {
-            return;
+        if others == 0 || self.stop_if_removed(&refusal) {
+            return Ok(());
         }
 
         let majority = raft_core::quorum::majority(others + 1).min(others);
         if is_permanent && !self.view.has_known_leader && refusing >= majority {
             let refusal = Box::new(refusal);
-            self.fail(NodeFailure::Refused { peer: id, refusal });
+            return Err(NodeFailure::Refused { peer: id, refusal });
         }
+        Ok(())
     }
 
     /// Starts to connect: to the configured nodes while the cluster forms, and then to the members.
     pub(crate) fn start_connecting(&mut self) {
-        let members = self.view.raft().map(Raft::configuration);
+        let members = self.view.configuration();
         let recorded = members.and_then(|members| members.about.get(&self.view.id));
-        self.refusals.has_moved = recorded.is_some_and(|own| own.address != self.view.own_address);
+        self.view.known_members.has_moved =
+            recorded.is_some_and(|own| own.address != self.view.own_address);
 
         match &self.view.life {
             Lifecycle::Forming { forming, .. } => {
@@ -331,7 +330,7 @@ impl<P: Ports> Group<P> {
             }
         }
 
-        self.publish_labels();
+        self.outbox.have_peers_changed = true;
         self.send_peers_to_applier();
     }
 
@@ -354,12 +353,12 @@ impl<P: Ports> Group<P> {
         self.disk_loss_check.stop_waiting_for(id);
         self.router.remove_peer(id);
         self.router.on_connection_lost(id, &self.view);
-        self.observer.metrics.forget_peer(id);
+        self.metrics.forget_peer(id);
     }
 
     /// Tells the applier which nodes it can send answers to, and which are voters. Only the digests of voters count.
     fn send_peers_to_applier(&mut self) {
-        let Some(members) = self.view.raft().map(Raft::configuration) else {
+        let Some(members) = self.view.configuration() else {
             return;
         };
 
@@ -371,7 +370,7 @@ impl<P: Ports> Group<P> {
             .map(|(id, peer)| (*id, peer.link.clone()))
             .collect();
         self.ports
-            .deliver(crate::shared::message::ToDelivery::PeersChanged { links, voters });
+            .deliver(ToDelivery::PeersChanged { links, voters });
     }
 
     /// Handles an incoming connection. A node that is not yet known as a member is added as a provisional peer.

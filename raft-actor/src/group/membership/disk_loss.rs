@@ -111,8 +111,12 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Stops this node if the member `peer` refuses it because this node's disk has lost acknowledged entries.
-    pub(crate) fn fail_if_disk_lost_data(&mut self, peer: NodeId, refusal: &Refusal) {
+    /// Fails if the member `peer` refuses it because this node's disk has lost acknowledged entries.
+    pub(crate) fn check_disk_loss(
+        &mut self,
+        peer: NodeId,
+        refusal: &Refusal,
+    ) -> Result<(), NodeFailure> {
         let disk = self.ports.local().disk_state();
         if let Refusal::LostAcknowledged {
             node,
@@ -127,12 +131,13 @@ impl<P: Ports> Group<P> {
                 // could stop every other node at any time.
                 self.refusals
                     .on_refusal(peer, refusal, self.view.now.instant);
-                return;
+                return Ok(());
             }
 
             let refusal = Box::new(refusal.clone());
-            self.fail(NodeFailure::LostAcknowledged { peer, refusal });
+            return Err(NodeFailure::LostAcknowledged { peer, refusal });
         }
+        Ok(())
     }
 }
 

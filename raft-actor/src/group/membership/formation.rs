@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use raft_core::membership::Configuration;
-use raft_core::{ClusterId, EntryKind, Incarnation, LogIndex, NodeId, Raft, Recovered};
+use raft_core::{ClusterId, Entry, EntryKind, Incarnation, LogIndex, NodeId, Raft, Recovered};
 use raft_net::Abilities;
 use raft_storage::{MetadataUpdate, ReadEntries, StorageError};
 use serde::{Deserialize, Serialize};
@@ -134,10 +134,7 @@ impl<P: Ports> Group<P> {
             known: Some(known),
             ..MetadataUpdate::default()
         };
-        self.ports.start(Task::Record {
-            update,
-            then: AfterMetadataWrite::StartRaft,
-        });
+        self.ports.record(update, AfterMetadataWrite::StartRaft);
     }
 
     /// Sends the cluster's id and first members to the first members that may have missed them. Called once a second.
@@ -162,7 +159,7 @@ impl<P: Ports> Group<P> {
         for id in formation.members.keys() {
             if self.view.peers.get(id).is_some_and(may_need_formation) {
                 let data = [&FORMATION_TAG[..], &formation.encode()].concat();
-                self.send_without_answer(*id, Ok(data.into()));
+                self.send_tagged(*id, Ok(data.into()));
             }
         }
     }
@@ -200,12 +197,12 @@ impl<P: Ports> Group<P> {
     }
 
     /// Starts Raft, now that the list of members is durable. From now on, this node votes and acknowledges entries.
-    pub(crate) fn start_protocol(&mut self) {
+    pub(crate) fn start_protocol(&mut self) -> Result<(), NodeFailure> {
         let Lifecycle::Forming {
             recovered, cluster, ..
         } = &mut self.view.life
         else {
-            return;
+            return Ok(());
         };
 
         let recovered = std::mem::take(recovered);
@@ -213,34 +210,31 @@ impl<P: Ports> Group<P> {
         let known = &self.view.known_members.recorded;
         self.clock.start();
 
-        match create_protocol(&mut self.view.core_config, known, recovered, cluster) {
-            Ok(raft) => {
-                self.view.life = Lifecycle::Running(Box::new(raft));
-                let now = self.view.now.instant;
-                self.router.restart_timeouts(now);
-                self.pending_reads.restart_timeouts(now);
-            }
-            Err(failure) => self.fail(failure),
-        }
+        let raft = create_protocol(&mut self.view.core_config, known, recovered, cluster)?;
+        self.view.life = Lifecycle::Running(Box::new(raft));
+
+        let now = self.view.now.instant;
+        self.router.restart_timeouts(now);
+        self.pending_reads.restart_timeouts(now);
+        Ok(())
     }
 
     /// Reads the cluster id from the first log entry, which has just been committed.
-    pub(crate) fn on_first_entry_committed(&mut self, entry: &raft_core::Entry) {
+    pub(crate) fn on_first_entry_committed(&mut self, entry: &Entry) -> Result<(), NodeFailure> {
         let formation = match entry.kind {
             EntryKind::Birth => ClusterFormation::decode(&entry.data),
             _ => None,
         };
         let Some(ClusterFormation { cluster, members }) = formation else {
-            self.fail(NodeFailure::MissingClusterId(entry.id.index));
-            return;
+            return Err(NodeFailure::MissingClusterId(entry.id.index));
         };
         if self.view.known_members.recorded.folders() != members {
-            self.fail(NodeFailure::OtherFounders { cluster });
-            return;
+            return Err(NodeFailure::OtherFounders { cluster });
         }
 
         tracing::info!(%cluster, nodes = members.len(), "formed a new cluster");
         self.set_cluster_id(cluster);
+        Ok(())
     }
 
     fn set_cluster_id(&mut self, cluster: ClusterId) {
@@ -251,20 +245,18 @@ impl<P: Ports> Group<P> {
             cluster: Some(cluster),
             ..MetadataUpdate::default()
         };
-        self.ports.start(Task::Record {
-            update,
-            then: AfterMetadataWrite::DoNothing,
-        });
+        self.ports.record(update, AfterMetadataWrite::DoNothing);
     }
 
     /// Handles the cluster id in a restored snapshot. The first log entry, which also contains the id, may have been
     /// compacted.
-    pub(crate) fn check_snapshot_cluster(&mut self, cluster: ClusterId) {
+    pub(crate) fn check_snapshot_cluster(&mut self, cluster: ClusterId) -> Result<(), NodeFailure> {
         match self.view.cluster {
             None => self.set_cluster_id(cluster),
-            Some(own) if own != cluster => self.fail(NodeFailure::OtherFounders { cluster }),
+            Some(own) if own != cluster => return Err(NodeFailure::OtherFounders { cluster }),
             Some(_) => {}
         }
+        Ok(())
     }
 
     /// Starts reading the first entry from the log. This is needed if the entry was committed before this process
@@ -285,25 +277,22 @@ impl<P: Ports> Group<P> {
 
     pub(crate) fn on_first_entry_read(
         &mut self,
-        result: Result<Vec<raft_core::Entry>, StorageError>,
-    ) {
+        result: Result<Vec<Entry>, StorageError>,
+    ) -> Result<(), NodeFailure> {
         match result {
-            Ok(entries) => {
-                if let Some(first) = entries.first() {
-                    self.on_first_entry_committed(first);
-                }
-            }
+            Ok(entries) => entries
+                .first()
+                .map_or(Ok(()), |first| self.on_first_entry_committed(first)),
             // The entry was compacted. The snapshot that replaces it also contains the cluster id.
-            Err(StorageError::Compacted { .. }) => {}
-            Err(error) => self.fail(error.into()),
+            Err(StorageError::Compacted { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
         }
     }
 }
 
 /// Whether `peer` can receive a [`ClusterFormation`], and is not known to have applied the first entry.
 fn may_need_formation<L>(peer: &Peer<L>) -> bool {
-    let reported = peer.reported.as_ref();
-    let has_applied = reported.is_some_and(|state| state.report.applied > LogIndex::ZERO);
+    let has_applied = peer.report().is_some_and(|it| it.applied > LogIndex::ZERO);
     peer.connected && !has_applied
 }
 

@@ -23,11 +23,11 @@ use raft_net::Refusal;
 use raft_storage::MetadataUpdate;
 
 use crate::MembershipError;
+use crate::config::MAX_TIMEOUT;
 use crate::config::step::Step;
 use crate::group::Group;
-use crate::group::commands::proposals::queue::MAX_TIMEOUT;
 use crate::group::membership::requests::{Op, Requester, Response};
-use crate::group::view::ports::{AfterMetadataWrite, Ports, Task};
+use crate::group::view::ports::{AfterMetadataWrite, Ports};
 use crate::group::view::{GroupView, Lifecycle};
 use crate::members::Leave;
 use crate::message::change::DEFAULT_TIMEOUT;
@@ -203,10 +203,7 @@ impl<P: Ports> Group<P> {
             known: Some(without),
             ..MetadataUpdate::default()
         };
-        self.ports.start(Task::Record {
-            update,
-            then: AfterMetadataWrite::StopAsRemoved,
-        });
+        self.ports.record(update, AfterMetadataWrite::StopAsRemoved);
     }
 }
 

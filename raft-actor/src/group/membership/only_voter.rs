@@ -35,25 +35,19 @@ impl<P: Ports> Group<P> {
             self.step(Input::Campaign);
         }
     }
+}
 
-    /// Fails this node if `event` proves that its data folder is an old copy. Returns `true` in that case.
-    pub(crate) fn fail_if_old_copy(&mut self, event: &PeerEvent) -> bool {
-        let id = match event {
-            // A `Closed` event also proves that the peer is a member: the peer completed the handshake, even if the
-            // connection was then refused.
-            PeerEvent::Accepted { peer, .. } | PeerEvent::Closed { peer, .. } => *peer,
-            _ => return false,
-        };
-
-        let is_old = self
-            .view
-            .raft()
-            .is_some_and(|raft| is_newer_member(raft, id));
-        if is_old {
-            self.fail(NodeFailure::OldCopy { newer: id });
-        }
-        is_old
+/// Fails if `event` proves that this node's data folder is an old copy.
+pub(super) fn check_not_old_copy(raft: &Raft, event: &PeerEvent) -> Result<(), NodeFailure> {
+    // A `Closed` event also proves that the peer is a member: the peer completed the handshake, even if the connection
+    // was then refused.
+    if let PeerEvent::Accepted { peer, .. } | PeerEvent::Closed { peer, .. } = *event
+        && raft.is_only_voter()
+        && peer > raft.configuration().highest_id()
+    {
+        return Err(NodeFailure::OldCopy { newer: peer });
     }
+    Ok(())
 }
 
 /// Gives the only member of a cluster the address and the TLS name from its settings, because the member may have been
@@ -85,8 +79,4 @@ pub(crate) fn describe_only_member(
             }
         }
     }
-}
-
-fn is_newer_member(raft: &Raft, id: NodeId) -> bool {
-    raft.is_only_voter() && id > raft.configuration().highest_id()
 }

@@ -4,10 +4,11 @@ use std::cmp::Reverse;
 
 use raft_core::{NodeId, Raft};
 
-use crate::group::leadership::slow_disk::SLOW_FOLLOWER_SYNCS;
 use crate::group::view::GroupView;
-use crate::group::view::messages::status_report::StatusReport;
 use crate::shared::link::Link;
+
+/// A follower counts as slow from this many [late syncs](crate::group::leadership::slow_disk) on.
+pub(crate) const SLOW_FOLLOWER_SYNCS: u32 = 20;
 
 impl<L: Link> GroupView<L> {
     /// Returns the healthy voter that is best suited to take over from this leader, among those for which `eligible`
@@ -56,24 +57,6 @@ impl<L: Link> GroupView<L> {
             && !self.is_in_minority(id)
     }
 
-    pub(crate) fn is_in_minority(&self, id: NodeId) -> bool {
-        self.peers
-            .get(&id)
-            .and_then(|peer| peer.record.replica.as_ref())
-            .is_some_and(|status| status.is_in_minority)
-    }
-
-    pub(crate) fn peer_reports(
-        &self,
-        id: NodeId,
-        condition: impl Fn(&StatusReport) -> bool,
-    ) -> bool {
-        self.peers
-            .get(&id)
-            .and_then(|peer| peer.report())
-            .is_some_and(condition)
-    }
-
     /// Whether this leader has found the disk of a follower to be slow.
     pub(crate) fn has_slow_disk(&self, id: NodeId) -> bool {
         self.serving
@@ -84,12 +67,6 @@ impl<L: Link> GroupView<L> {
 
     /// Returns the verdict on the clock of node `id`, which can be this node.
     pub(crate) fn has_wrong_clock(&self, id: NodeId) -> bool {
-        let state = &self.serving.wrong_clocks;
-        if id == self.id {
-            return state.is_own_wrong;
-        }
-
-        let report = self.peers.get(&id).and_then(|peer| peer.report());
-        state.peers.contains(&id) || report.is_some_and(|report| report.has_wrong_clock)
+        self.serving.wrong_clocks.contains(&id) || self.peer_reports(id, |it| it.has_wrong_clock)
     }
 }

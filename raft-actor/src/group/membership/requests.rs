@@ -22,9 +22,9 @@ use raft_net::Frame;
 
 use super::changes::{Action, Origin, QUEUE_TIMEOUT, RequestFailure, RequestResult};
 use crate::MembershipError;
+use crate::config::MAX_TIMEOUT;
 use crate::config::step::Step;
 use crate::group::Group;
-use crate::group::commands::proposals::queue::MAX_TIMEOUT;
 use crate::group::view::Lifecycle;
 use crate::group::view::ports::Ports;
 use crate::members::{Members, MembershipChanged};

@@ -71,7 +71,7 @@ fn admission(
         replacing,
     );
     let admissions = Admissions::new(&Config::new(leader.id), false, leader.now.instant);
-    admissions.admission_steps(&request, None, leader, |_| Vec::new())
+    admissions.admission_steps(&request, None, leader, |_| None)
 }
 
 #[test]
@@ -195,7 +195,7 @@ fn member_replaced_by(
     let address = format!("{host}:7001");
     let tls_name = tls_name.to_owned();
     let request = JoinRequest::new(Incarnation(9), address, tls_name, false, None);
-    let steps = admissions.admission_steps(&request, certificate, leader, |_| Vec::new())?;
+    let steps = admissions.admission_steps(&request, certificate, leader, |_| None)?;
     Ok(steps.into_iter().find_map(|step| match step {
         MemberChange::Remove(id) => Some(id),
         _ => None,
@@ -237,7 +237,7 @@ fn an_admission_records_the_address_of_each_member_that_has_none() {
     let admissions = Admissions::new(&Config::new(leader.id), false, leader.now.instant);
     let address = address_of(NodeId(4));
     let request = JoinRequest::new(Incarnation(4), address, String::new(), false, None);
-    let steps = admissions.admission_steps(&request, None, &leader, |id| vec![address_of(id)]);
+    let steps = admissions.admission_steps(&request, None, &leader, |id| Some(address_of(id)));
     let recorded = steps.unwrap().into_iter().filter_map(|step| match step {
         MemberChange::Describe(id, member) => Some((id, member.address)),
         _ => None,

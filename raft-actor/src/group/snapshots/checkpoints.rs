@@ -11,17 +11,16 @@
 //! - A checkpoint is never sent.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use raft_core::{Input, LogId, LogIndex, NodeId};
 
 use super::{SnapshotSchedule, SnapshotStage};
 use crate::errors::SnapshotError;
 use crate::group::Group;
-use crate::group::view::ports::{Ports, WakeReason};
+use crate::group::view::ports::Ports;
 use crate::machine::snapshot_file::SnapshotKind;
 use crate::message::reply::Reply;
-use crate::sessions::{CloseSession, SessionId};
 
 /// With a database, the log keeps this many times the configured margin, so that a follower needs no copy of the
 /// database after a short outage.
@@ -31,8 +30,6 @@ pub(crate) const MARGIN_FACTOR: u64 = 100;
 const MAX_GROWTH_BYTES: u64 = 1 << 30;
 /// After failed transfers, Raft waits for up to this many heartbeats.
 const MAX_RETRY_HEARTBEATS: u32 = 128;
-/// The minimum time between two empty entries.
-const EMPTY_ENTRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Who needs a full snapshot, and until when checkpoints pause. See the [module documentation](self).
 #[derive(Default)]
@@ -47,7 +44,6 @@ pub(super) struct Checkpoints {
     pub(super) transfers: BTreeSet<NodeId>,
     /// When the current snapshot was last taken on demand, requested or sent, or when the node started.
     pub(super) last_used_at: Option<Instant>,
-    next_empty_entry_at: Option<Instant>,
 }
 
 impl SnapshotSchedule {
@@ -76,7 +72,7 @@ impl<P: Ports> Group<P> {
     ) {
         let schedule = &mut self.snapshots;
         let is_wanted = self.view.has_machine && index > LogIndex::ZERO;
-        let refusal = if !schedule.is_on_disk && !is_wanted {
+        let refusal = if !self.view.is_on_disk && !is_wanted {
             SnapshotError::NothingNew
         } else if self.view.life.running().is_none() {
             super::not_running_error(&self.view.life)
@@ -94,7 +90,7 @@ impl<P: Ports> Group<P> {
 
     /// If the snapshot that ends at `last` is a checkpoint, delays the transfer and returns `true`.
     pub(super) fn delays_transfer(&mut self, to: NodeId, last: LogId) -> bool {
-        let is_connected = self.view.peers.get(&to).is_some_and(|peer| peer.connected);
+        let is_connected = self.view.is_connected(to);
         let checkpoints = &mut self.snapshots.checkpoints;
         if checkpoints.newest != Some(last.index) {
             if is_connected {
@@ -175,28 +171,5 @@ impl<P: Ports> Group<P> {
             && schedule.checkpoints.last_used_at.is_some_and(is_recent)
             && schedule.growth_bytes(self.memory.applied_bytes())
                 < schedule.snapshot_bytes.max(MAX_GROWTH_BYTES)
-    }
-
-    /// Proposes an entry without effect, as for the [timer](crate::group::commands::timer), unless other entries wait to be applied.
-    pub(crate) fn propose_empty_entry(&mut self) {
-        let now = self.view.now.instant;
-        let applied = self.ports.applied().index;
-        let next_at = &mut self.snapshots.checkpoints.next_empty_entry_at;
-        let is_idle = self
-            .view
-            .raft()
-            .is_some_and(|raft| raft.last().index == applied);
-
-        if is_idle
-            && self.view.leader().is_some()
-            && self.queue.waiting_count() == 0
-            && next_at.is_none_or(|at| at <= now)
-        {
-            *next_at = Some(now + EMPTY_ENTRY_INTERVAL);
-            let (_, must_wake) = self.queue.close_session(CloseSession(SessionId(0)), || now);
-            if must_wake {
-                self.ports.wake(WakeReason::Proposals);
-            }
-        }
     }
 }

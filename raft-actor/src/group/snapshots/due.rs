@@ -50,7 +50,7 @@ impl<P: Ports> Group<P> {
 
         let is_full_snapshot_in_use = self.serve_snapshot_requests();
         let needs = self.snapshot_needs(is_full_snapshot_in_use);
-        let kind = needs.kind(self.snapshots.is_on_disk);
+        let kind = needs.kind(self.view.is_on_disk);
 
         // An outvoted state may be wrong, and a program that waits for an upgrade may not have restored the state.
         let applied = self.ports.applied();
@@ -84,10 +84,10 @@ impl<P: Ports> Group<P> {
     fn snapshot_needs(&self, is_full_snapshot_in_use: bool) -> SnapshotNeeds {
         let now = self.view.now.instant;
         let may_try_full = self.snapshots.may_try(SnapshotKind::Full, now);
-        let is_check_due = self.snapshots.is_on_disk && self.view.integrity.needs_database_check();
+        let is_check_due = self.view.is_on_disk && self.view.integrity.needs_database_check();
 
         SnapshotNeeds {
-            are_checkpoints_paused: is_full_snapshot_in_use && self.snapshots.is_on_disk,
+            are_checkpoints_paused: is_full_snapshot_in_use && self.view.is_on_disk,
             is_follower_waiting: self.healing.is_follower_waiting(now) && may_try_full,
             must_check_database: self.has_damage_beyond_an_index()
                 || (is_check_due && may_try_full),
@@ -110,7 +110,7 @@ impl<P: Ports> Group<P> {
             return Some(target.through);
         }
 
-        let has_full_copy = schedule.is_on_disk && schedule.has_full_snapshot();
+        let has_full_copy = self.view.is_on_disk && schedule.has_full_snapshot();
         let wastes_space = has_full_copy && !needs.are_checkpoints_paused;
         (wastes_space || needs.must_check_database).then_some(LogIndex::ZERO)
     }

@@ -71,7 +71,7 @@ pub(crate) fn fixed_bytes(config: &Config, is_on_disk: bool) -> Option<u64> {
 impl<P: Ports> Group<P> {
     /// Returns the room divided by `divisor`, or `u64::MAX` if the log does not adapt to it.
     fn share_of_room(&self, divisor: u64) -> u64 {
-        match self.view.space.log_room_bytes() {
+        match self.space.log_room_bytes() {
             Some(room) if self.view.has_machine => (room / divisor).max(MIB),
             _ => u64::MAX,
         }
@@ -80,7 +80,7 @@ impl<P: Ports> Group<P> {
     /// The size limit of the margin on this disk.
     fn margin_bytes(&self) -> u64 {
         let config = &self.view.config;
-        let is_on_disk = self.snapshots.is_on_disk;
+        let is_on_disk = self.view.is_on_disk;
         fixed_bytes(config, is_on_disk)
             .unwrap_or_else(|| allowed_bytes(config, is_on_disk).min(self.share_of_room(3)))
     }
@@ -95,7 +95,7 @@ impl<P: Ports> Group<P> {
             return false;
         }
 
-        let min_growth = if schedule.is_on_disk {
+        let min_growth = if self.view.is_on_disk {
             0
         } else {
             schedule.min_growth_bytes()
@@ -212,12 +212,11 @@ impl<P: Ports> Group<P> {
     fn entries_for_cursors(&self, last: LogIndex, margin: u64) -> u64 {
         let schedule = &self.snapshots;
         let sizes = &self.memory.log_sizes;
-        let allowed = allowed_bytes(&self.view.config, schedule.is_on_disk);
+        let allowed = allowed_bytes(&self.view.config, self.view.is_on_disk);
         let is_small = self.margin_bytes() < allowed
             || self.share_of_room(8) < self.view.config.snapshots.every_bytes;
 
-        let log_start = self.view.raft().map(|raft| raft.status().log_start.index);
-        let cursor = self.memory.oldest_cursor(log_start.unwrap_or_default());
+        let cursor = self.memory.oldest_cursor(self.view.log_start());
         let needed = cursor.map_or(0, |(_, position)| last.0.saturating_sub(position.0));
         let longest = margin
             .saturating_add(schedule.interval_entries)

@@ -69,6 +69,7 @@ pub(crate) struct StoredSnapshot {
 }
 
 /// Decides when to take snapshots, and tracks the one in progress. See the [module documentation](self).
+#[derive(Default)]
 pub(crate) struct SnapshotSchedule {
     interval_entries: u64,
     interval_bytes: u64,
@@ -79,7 +80,6 @@ pub(crate) struct SnapshotSchedule {
     threshold_share: u64,
     /// Set if the node has no state machine and keeps its log at a configured length.
     retention: Option<Retention>,
-    pub(crate) is_on_disk: bool,
     checkpoints: Checkpoints,
     /// The last entry that the latest snapshot covers, its size, and how many bytes had been applied then.
     pub(crate) snapshot_index: LogIndex,
@@ -99,7 +99,9 @@ pub(crate) struct SnapshotSchedule {
     pending_writes: VecDeque<(WriteId, NewLogStart)>,
 }
 
+#[derive(Default)]
 enum SnapshotStage {
+    #[default]
     Idle,
     Capturing,
     Writing(LogId),
@@ -127,23 +129,14 @@ impl SnapshotSchedule {
         Self {
             interval_entries: or_never(policy.every_entries),
             interval_bytes: or_never(policy.every_bytes),
-            last_margin_bytes: None,
             // 158 is 256 divided by the golden ratio. This factor spreads the shares of consecutive ids evenly between
             // three quarters and the whole threshold.
             threshold_share: 1024 - id.0.wrapping_sub(1).wrapping_mul(158) % 256,
             retention,
-            is_on_disk: stored.kind_on_disk.is_some(),
             checkpoints,
             snapshot_index: index,
             snapshot_bytes: stored.bytes,
-            applied_bytes_at_snapshot: 0,
-            stage: SnapshotStage::Idle,
-            kind: SnapshotKind::Full,
-            retries: Default::default(),
-            failed_with: None,
-            waiting_callers: Vec::new(),
-            shorten_request: None,
-            pending_writes: VecDeque::new(),
+            ..Self::default()
         }
     }
 
@@ -332,7 +325,7 @@ impl<P: Ports> Group<P> {
             && schedule.kind == SnapshotKind::Full
         {
             SnapshotError::InProgress
-        } else if schedule.is_on_disk {
+        } else if self.view.is_on_disk {
             self.request_full_snapshot(progress.index, Some(answer));
             return;
         } else if schedule.is_full_through(progress.index) {
@@ -410,6 +403,8 @@ impl<P: Ports> Group<P> {
             }
         };
 
+        self.record_snapshot_taken(last, took);
+
         // Writing a full snapshot also checks the whole database.
         if kind == SnapshotKind::Full {
             self.snapshots.failed_with = None;
@@ -459,7 +454,8 @@ impl<P: Ports> Group<P> {
 
     /// Adds the snapshot that ends at `last` to the metrics and to the node's log output.
     fn log_snapshot(&mut self, last: LogId, bytes: u64, took: Duration) {
-        self.observer.on_snapshot_taken(took);
+        self.metrics.count_snapshot_event(SnapshotEvent::Taken);
+        self.metrics.node.snapshot_duration.record(took);
 
         if self.snapshots.retention.is_some() {
             tracing::debug!(%last, "compacted the log after a snapshot in {took:?}");
@@ -484,7 +480,8 @@ impl<P: Ports> Group<P> {
             }
         }
 
-        self.observer.snapshot(SnapshotEvent::CreationFailed);
+        self.metrics
+            .count_snapshot_event(SnapshotEvent::CreationFailed);
         self.snapshots
             .on_write_failed(message, self.view.now.instant);
     }
@@ -540,7 +537,7 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    pub(crate) fn record_snapshot_taken(&mut self, last: LogId, took: Duration) {
+    fn record_snapshot_taken(&mut self, last: LogId, took: Duration) {
         let cause = format!("it covers the log up to entry {}", last.index);
         let began = self.view.now.instant.checked_sub(took);
         let kind = if self.snapshots.is_taking_checkpoint() {

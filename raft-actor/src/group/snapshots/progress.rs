@@ -1,4 +1,4 @@
-//! The progress of a snapshot that this node is receiving, for reports.
+//! The progress of a snapshot that this node is receiving.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - An outvoted node accepts no snapshot without an operator's decision.
-//! - Nothing is replaced before the state is durably [set aside](crate::group::integrity::compare::set_aside), and the state machine has shown that
+//! - Nothing is replaced before the state is durably [set aside](crate::delivery::compare::set_aside), and the state machine has shown that
 //!   it can restore the snapshot.
 //! - A leader whose own state may differ sends no snapshot for a rebuild.
 //! - After a crash before the snapshot is recorded, the rebuild begins again.
@@ -62,7 +62,13 @@ impl Rebuild {
         self.retry_at.is_none()
     }
 
-    pub(crate) fn retry_now(&mut self) {
+    /// Called when an operator has decided that this node is rebuilt.
+    pub(crate) fn begin(&mut self, has_trusted_state: bool) {
+        self.has_trusted_state = has_trusted_state;
+        self.retry_now();
+    }
+
+    fn retry_now(&mut self) {
         self.retry_at = None;
         self.pause = Duration::ZERO;
     }
@@ -71,7 +77,7 @@ impl Rebuild {
 impl<P: Ports> Group<P> {
     /// Returns why this node accepts no snapshot now, if that is because its state is disputed.
     pub(crate) fn snapshot_refusal(&self) -> Option<&'static str> {
-        let rebuild = &self.comparer.rebuild;
+        let rebuild = &self.rebuild;
 
         if !self.view.integrity.accepts_snapshots() {
             Some(
@@ -91,7 +97,7 @@ impl<P: Ports> Group<P> {
 
     /// Whether the applier works with the received snapshot that ends at `last`.
     pub(crate) fn is_preparing_for(&self, last: LogId) -> bool {
-        match &self.comparer.rebuild.stage {
+        match &self.rebuild.stage {
             Stage::Preparing(arrived, _) => arrived.message.snapshot.last == last,
             _ => false,
         }
@@ -112,7 +118,7 @@ impl<P: Ports> Group<P> {
     /// already committed the snapshot's entries.
     pub(crate) fn wanted_snapshot(&self) -> Option<LogIndex> {
         let after = self.view.integrity.rebuilds_after()?;
-        (!self.has_rebuild_snapshot()).then_some(after.max(self.comparer.rebuild.applied))
+        (!self.has_rebuild_snapshot()).then_some(after.max(self.rebuild.applied))
     }
 
     /// Has the applier prepare for a snapshot that would replace a disputed state.
@@ -120,14 +126,14 @@ impl<P: Ports> Group<P> {
         self.ports.deliver(ToDelivery::SetAside(SetAside {
             data_dir: self.view.config.data_folder().map(Into::into),
             snapshot: arrived.message.snapshot.last,
-            is_damaged: self.is_database_damaged(),
+            is_damaged: self.view.integrity.has_damaged_database(),
         }));
-        self.comparer.rebuild.stage = Stage::Preparing(arrived, reply);
+        self.rebuild.stage = Stage::Preparing(arrived, reply);
     }
 
     pub(crate) fn on_state_set_aside(&mut self, result: Result<LogIndex, SetAsideError>) {
         let is_rebuilding = self.view.integrity.is_rebuilding();
-        let rebuild = &mut self.comparer.rebuild;
+        let rebuild = &mut self.rebuild;
         let Stage::Preparing(arrived, reply) = std::mem::take(&mut rebuild.stage) else {
             return;
         };
@@ -175,7 +181,7 @@ impl<P: Ports> Group<P> {
 
         // Subscribers must not receive entries whose outcomes the snapshot's ledger has forgotten, nor commands that have
         // led to another state. A node with an equal state keeps the other entries, so that its cursors continue.
-        let rebuild = &self.comparer.rebuild;
+        let rebuild = &self.rebuild;
         let kept_entries = if rebuild.has_trusted_state {
             last.index.next().0.saturating_sub(rebuild.first_tracked.0)
         } else {
@@ -185,31 +191,26 @@ impl<P: Ports> Group<P> {
             raft.set_compaction_limits(kept_entries, 0);
         }
         self.step(Input::SnapshotTaken(meta.clone()));
-        self.comparer.rebuild.stage = Stage::Recording(meta);
+        self.rebuild.stage = Stage::Recording(meta);
         true
     }
 
     /// Called when a peer's snapshot is about to replace this node's state.
     pub(crate) fn become_copy(&mut self, last: LogIndex) {
-        let comparer = &mut self.comparer;
-        comparer.own.marker = LogIndex::ZERO;
-        comparer.own.parts = None;
-        comparer.ignored_through = last;
-        comparer.hashing = None;
-
+        self.outbox.accepted_snapshot = Some(last);
         self.record_finding(Finding::SnapshotAccepted {
             last,
-            has_fingerprints: self.comparer.has_fingerprints,
+            has_fingerprints: self.view.has_fingerprints,
         });
     }
 
     pub(crate) fn continue_rebuild(&mut self) {
         // A database must never be ahead of the snapshot that the log records.
-        if let Stage::Recording(meta) = &self.comparer.rebuild.stage
+        if let Stage::Recording(meta) = &self.rebuild.stage
             && !self.snapshots.has_pending_write()
         {
             self.outbox.applies.push(Apply::Restore(meta.clone()));
-            self.comparer.rebuild.stage = Stage::Idle;
+            self.rebuild.stage = Stage::Idle;
         }
 
         let applied = self.ports.applied().index;
@@ -219,8 +220,8 @@ impl<P: Ports> Group<P> {
             self.record_finding(Finding::Rebuilt);
         }
 
-        self.comparer.rebuild.applied = self.comparer.rebuild.applied.max(applied);
-        self.comparer.own.wants_snapshot_after = self.wanted_snapshot();
+        self.rebuild.applied = self.rebuild.applied.max(applied);
+        self.view.replica_status.wants_snapshot_after = self.wanted_snapshot();
     }
 
     /// Sends a snapshot to each peer that has asked this leader for one after an operator's decision.
@@ -231,18 +232,14 @@ impl<P: Ports> Group<P> {
         }
 
         let wanted: Vec<_> = self
+            .view
             .live_statuses()
             .filter_map(|(id, status)| Some((id, status.wants_snapshot_after?.next())))
             .collect();
 
         let now = self.view.now.instant;
         for (to, index) in wanted {
-            let next_at = self
-                .comparer
-                .rebuild
-                .next_transfers
-                .entry(to)
-                .or_insert(now);
+            let next_at = self.rebuild.next_transfers.entry(to).or_insert(now);
             if self.snapshots.is_sending_to(to) {
                 *next_at = now + RETRY_DELAY;
             } else if self.ports.applied().index < index {

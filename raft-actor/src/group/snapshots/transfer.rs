@@ -6,7 +6,10 @@ use raft_core::{Input, InstallSnapshot, LogIndex, NodeId, Raft};
 use raft_net::{SnapshotArrived, SnapshotSent};
 
 use super::{SnapshotSchedule, SnapshotStage};
+use crate::NodeFailure;
 use crate::group::Group;
+use crate::group::snapshots::incoming::SnapshotFilter;
+use crate::group::view::Lifecycle;
 use crate::group::view::ports::{Ports, Task};
 use crate::machine::snapshot_file::SnapshotKind;
 use crate::message::reply::Reply;
@@ -31,12 +34,8 @@ impl SnapshotSchedule {
 impl<P: Ports> Group<P> {
     /// Whether a connected follower waits for a snapshot that this node has yet to take.
     pub(super) fn has_waiting_follower(&self) -> bool {
-        let is_connected = |id: &NodeId| self.view.peers.get(id).is_some_and(|peer| peer.connected);
-        self.snapshots
-            .checkpoints
-            .waiting_peers
-            .iter()
-            .any(is_connected)
+        let waiting = &self.snapshots.checkpoints.waiting_peers;
+        waiting.iter().any(|id| self.view.is_connected(*id))
             || self.healing.is_follower_waiting(self.view.now.instant)
     }
 
@@ -87,7 +86,7 @@ impl<P: Ports> Group<P> {
         }
 
         let arrived = arrived.is_ok();
-        self.observer.snapshot(if arrived {
+        self.metrics.count_snapshot_event(if arrived {
             SnapshotEvent::Sent
         } else {
             SnapshotEvent::SendFailed
@@ -118,8 +117,8 @@ impl<P: Ports> Group<P> {
     /// Handles a snapshot that has been received into its own file. The reply says whether this node uses it.
     pub(crate) fn on_snapshot_arrived(&mut self, arrived: SnapshotArrived, reply: Reply<bool>) {
         // A leader sends a damaged database if no node that is up to date is intact. This node's older state may be.
-        let may_be_better =
-            self.has_damaged_database(arrived.from) && self.ports.applied().index > LogIndex::ZERO;
+        let may_be_better = self.view.has_damaged_database(arrived.from)
+            && self.ports.applied().index > LogIndex::ZERO;
         if (self.view.integrity.is_disputed() || may_be_better) && self.accepts_snapshot(&arrived) {
             self.prepare_for_snapshot(arrived, reply);
         } else {
@@ -139,7 +138,7 @@ impl<P: Ports> Group<P> {
         let is_used = is_accepted && self.snapshots.is_recording(last);
         if is_used {
             self.become_copy(last.index);
-            self.observer.snapshot(SnapshotEvent::Received);
+            self.metrics.count_snapshot_event(SnapshotEvent::Received);
             tracing::info!(peer = %from, %last, "installing a snapshot from node {from}");
             self.record_snapshot_installed(from);
         } else {
@@ -154,7 +153,40 @@ impl<P: Ports> Group<P> {
         } else {
             format!("the state of node {from} replaces the outvoted one")
         };
-        let began = self.reporter.snapshot_progress.began();
+        let began = self.snapshot_progress.began();
         self.record(HistoryKind::SnapshotInstalled, self.view.id, &cause, began);
+    }
+
+    /// Updates the [`SnapshotFilter`] for the threads that receive snapshots. If those threads have refused a snapshot
+    /// because this node has committed more, checks that the log contains the snapshot's last entry. If it does not,
+    /// committed entries have diverged, and this node fails.
+    pub(crate) fn publish_snapshot_filter(&self) -> Result<(), NodeFailure> {
+        let Lifecycle::Running(raft) = &self.view.life else {
+            return Ok(());
+        };
+
+        let filter = SnapshotFilter {
+            term: raft.term(),
+            leader: raft.leader(),
+            commit_index: self
+                .wanted_snapshot()
+                .map_or(raft.commit(), |wanted| wanted.min(raft.commit())),
+            refusal: self.snapshot_refusal(),
+            cluster: self.view.cluster,
+            refused_snapshot: None,
+        };
+        let before = std::mem::replace(&mut *self.incoming_snapshots.lock_filter(), filter);
+
+        if let Some((leader, last)) = before.refused_snapshot
+            && raft.contradicts_committed(last)
+        {
+            let violation = raft_core::Violation::CommittedConflict {
+                leader,
+                term: raft.term(),
+                index: last.index,
+            };
+            return Err(violation.into());
+        }
+        Ok(())
     }
 }

@@ -102,11 +102,9 @@ impl<P: Ports> Group<P> {
             );
         }
 
-        let folder = view.config.data_folder();
-        let addresses = |id| view.peer_addresses(id, self.ports.local().addresses(id));
-        *shared.missing_leader.borrow_mut() = health.leaderless.check(view, folder, addresses);
-        shared.is_outnumbered.set(self.is_outnumbered());
-        self.memory.set_outnumbered(self.is_outnumbered());
+        *shared.missing_leader.borrow_mut() = health.leaderless.check(view, self.ports.local());
+        shared.is_outnumbered.set(self.view.is_outnumbered());
+        self.memory.set_outnumbered(self.view.is_outnumbered());
         shared.unfit_to_lead.replace(self.unfit_to_lead());
 
         self.publish_warnings();
@@ -115,17 +113,17 @@ impl<P: Ports> Group<P> {
 
     /// Collects the warnings, publishes them for the handle and in the metrics, and returns them.
     pub(crate) fn publish_warnings(&self) -> Vec<HealthWarning> {
-        let space = self.view.space.status(self.ports.applied().index);
+        let space = self.space.status(self.ports.applied().index);
         let tls_error = self.ports.local().tls_reload_error();
         let exposed_file = self.ports.local().exposed_file();
         let own = [
             self.obstacle_warning(),
             self.comparison_warning(),
-            self.healing.warning,
+            self.healing.warning(),
             self.conversion_warning(),
             self.search.warning(),
             self.upgrade_warning(),
-            self.system_clock.warning,
+            self.clock_warning.get(),
             self.snapshots.warning(self.view.now.instant),
             space.and_then(|(_, warning)| warning),
             self.keep_log_warning(),
@@ -135,7 +133,7 @@ impl<P: Ports> Group<P> {
 
         let mut warnings: Vec<_> = own
             .into_iter()
-            .chain(self.view.space.log_warnings())
+            .chain(self.space.log_warnings())
             .flatten()
             .chain(self.certificate_warnings())
             .chain(self.memory.warnings())
@@ -143,10 +141,8 @@ impl<P: Ports> Group<P> {
         warnings.sort_by_key(|it| (it.urgency(), it.kind(), certificate_order(it)));
         warnings.dedup_by_key(|it| it.kind());
 
-        self.observer
-            .metrics
-            .update_space(space.map(|(space, _)| space));
-        self.observer.metrics.update_warnings(&warnings);
+        self.metrics.update_space(space.map(|(space, _)| space));
+        self.metrics.update_warnings(&warnings);
         let previous = self.observer.shared.warnings.replace(warnings.clone());
 
         log_changes(&previous, &warnings);

@@ -22,7 +22,7 @@ use crate::shared::link::Link as _;
 
 impl<P: Ports> Group<P> {
     pub(crate) fn set_label(&mut self, SetLabel(name, value): SetLabel) -> Result<(), LabelError> {
-        let mut labels = self.reporter.labels.clone().unwrap_or_default();
+        let mut labels = self.view.labels.clone().unwrap_or_default();
         set(&mut labels, name, value);
 
         let bytes = size_bytes(&labels);
@@ -30,7 +30,7 @@ impl<P: Ports> Group<P> {
             return Err(LabelError::TooLarge(bytes));
         }
 
-        self.reporter.labels = Some(labels);
+        self.view.labels = Some(labels);
         self.publish_labels();
         Ok(())
     }
@@ -42,7 +42,7 @@ impl<P: Ports> Group<P> {
             String::new()
         };
         set(
-            self.reporter.labels.get_or_insert_default(),
+            self.view.labels.get_or_insert_default(),
             URL.to_owned(),
             url,
         );
@@ -73,7 +73,7 @@ impl<P: Ports> Group<P> {
                 }
                 Some(labels)
             }
-            None if id == self.view.id => Some(self.reporter.labels.clone().unwrap_or_default()),
+            None if id == self.view.id => Some(self.view.labels.clone().unwrap_or_default()),
             None => None,
         }
     }

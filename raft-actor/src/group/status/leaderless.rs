@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use raft_core::NodeId;
 use raft_core::membership::Configuration;
 use raft_core::quorum::majority;
+use raft_net::LocalNode;
 
 use crate::group::status::mismatch::Mismatch;
 use crate::group::view::peer::Peer;
@@ -35,13 +36,11 @@ pub(crate) struct LeaderlessMonitor {
 }
 
 impl LeaderlessMonitor {
-    /// Returns why there is no leader, or `None` if there is one. Logs the reason if the leader stays missing. `folder`
-    /// is this node's data folder, if it has one.
+    /// Returns why there is no leader, or `None` if there is one. Logs the reason if the leader stays missing.
     pub(crate) fn check<L: Link>(
         &mut self,
         view: &GroupView<L>,
-        folder: Option<&Path>,
-        peer_addresses: impl Fn(NodeId) -> Vec<String>,
+        local: &LocalNode,
     ) -> Option<MissingLeader> {
         let now = view.now.instant;
         let Lifecycle::Running(raft) = &view.life else {
@@ -80,14 +79,14 @@ impl LeaderlessMonitor {
         let mut left = &voters - &missing;
         left.insert(view.id);
         let left: Vec<_> = left.into_iter().collect();
-        let recover = match folder {
+        let recover = match view.config.data_folder() {
             Some(folder) if may_recover => Some(recovery_command(folder, &left)),
             _ => None,
         };
 
         let missing = self.missing_voters.iter().map(|(id, since)| MissingVoter {
             id: *id,
-            address: peer_addresses(*id).into_iter().next().unwrap_or_default(),
+            address: view.address_of(*id, local).unwrap_or_default(),
             lasted: now - *since,
             why: match view.peers.get(id) {
                 Some(peer) if peer.connected => "connected, but does not answer pings".to_owned(),

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use raft_core::membership::Configuration;
 use raft_core::{ClusterId, LogIndex, NodeId, Persist, Raft, Role, Status, Term, WriteId};
 use tokio::sync::watch;
 use tracing::Span;
@@ -18,7 +19,6 @@ use crate::group::view::Lifecycle;
 use crate::group::view::ports::{Ports, Task};
 use crate::group::view::serving::LeaderState;
 use crate::message::missing_leader::MissingLeader;
-use crate::metrics::{NodeMetrics, Registry, SnapshotEvent};
 use crate::monitoring::{
     Health, HealthWarning, HistoryKind, NodeStatus, NodeView, NotReady, Phase,
 };
@@ -28,6 +28,7 @@ use crate::shared::link::Link;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state that [`RaftActor`](crate::RaftActor) can read without sending a message to the node.
+#[derive(Default)]
 pub(crate) struct PublishedState {
     view: watch::Sender<NodeView>,
     pub(crate) leader_state: watch::Sender<LeaderState>,
@@ -44,22 +45,9 @@ pub(crate) struct PublishedState {
 }
 
 impl PublishedState {
-    pub(crate) fn new() -> Rc<Self> {
-        Rc::new(Self {
-            view: watch::Sender::new(NodeView::default()),
-            leader_state: watch::Sender::default(),
-            labels: watch::Sender::default(),
-            cannot_serve: RefCell::new(None),
-            missing_leader: RefCell::new(None),
-            warnings: RefCell::default(),
-            is_outnumbered: Cell::new(false),
-            unfit_to_lead: RefCell::default(),
-        })
-    }
-
     /// Returns the state of an ended node with new channels. The present ones close when this value is dropped.
     pub(crate) fn without_watchers(&self) -> Rc<Self> {
-        let copy = Self::new();
+        let copy = Rc::<Self>::default();
         copy.view.send_replace(self.view.borrow().clone());
         copy.leader_state.send_replace(*self.leader_state.borrow());
         copy.labels.send_replace(self.labels.borrow().clone());
@@ -129,14 +117,15 @@ pub(crate) struct StatusPublisher {
     connection_event_count: u64,
     last_leader: Option<NodeId>,
     span: Span,
-    pub(crate) metrics: NodeMetrics,
+    /// The last configuration that was not joint.
+    configuration: Configuration,
     next_sample_at: Duration,
     /// The last write of each batch that is not durable yet, and when the batch was passed to the storage.
     pub(crate) pending_writes: VecDeque<(WriteId, Instant)>,
 }
 
 impl StatusPublisher {
-    pub(crate) fn new(id: NodeId, metrics: &Registry, shared: Rc<PublishedState>) -> Self {
+    pub(crate) fn new(id: NodeId, shared: Rc<PublishedState>) -> Self {
         Self {
             shared,
             view_fingerprint: None,
@@ -144,7 +133,7 @@ impl StatusPublisher {
             connection_event_count: 0,
             last_leader: None,
             span: raft_net::optional_span(|| tracing::error_span!(parent: None, "node", id = %id)),
-            metrics: NodeMetrics::new(metrics),
+            configuration: Configuration::default(),
             next_sample_at: Duration::ZERO,
             pending_writes: VecDeque::new(),
         }
@@ -153,47 +142,6 @@ impl StatusPublisher {
     /// Marks the [`NodeView`] as outdated, because the connections may have changed.
     pub(crate) fn invalidate_view(&mut self) {
         self.connection_event_count += 1;
-    }
-
-    pub(crate) fn snapshot(&self, event: SnapshotEvent) {
-        self.metrics.count_snapshot_event(event);
-    }
-
-    /// Counts a snapshot that this node has taken, and records how long writing it took.
-    pub(crate) fn on_snapshot_taken(&self, took: Duration) {
-        self.metrics.count_snapshot_event(SnapshotEvent::Taken);
-        self.metrics.node.snapshot_duration.record(took);
-    }
-
-    /// Starts timing writes that are about to be passed to the storage, and counts their bytes.
-    pub(crate) fn on_writes_started(&mut self, persists: &[Persist], now: Instant) {
-        let Some(last) = persists.last() else { return };
-        self.pending_writes.push_back((last.write, now));
-
-        let bytes = persists
-            .iter()
-            .flat_map(|persist| persist.append.iter())
-            .map(|entry| entry.size_bytes() as u64)
-            .sum();
-        self.metrics.node.appended_bytes.increment(bytes);
-    }
-
-    /// Records the latency of the writes up to `through`, which became durable at `since`.
-    pub(crate) fn on_writes_durable(&mut self, through: WriteId, since: Instant) {
-        let done = self
-            .pending_writes
-            .partition_point(|(write, _)| *write <= through);
-        if done == 0 {
-            return;
-        }
-
-        let (_, oldest) = self.pending_writes[0];
-        self.pending_writes.drain(..done);
-
-        let took = since.saturating_duration_since(oldest);
-        let writes = u32::try_from(done).unwrap_or(u32::MAX);
-        self.metrics.node.write_batch_size.record_size(writes);
-        self.metrics.node.write_duration.record(took);
     }
 }
 
@@ -237,8 +185,8 @@ impl<P: Ports> Group<P> {
         let view_key = ViewFingerprint {
             phase: std::mem::discriminant(&self.view.life),
             role: raft.map_or(Role::Follower, Raft::role),
-            term: raft.map(Raft::term).unwrap_or_default(),
-            leader: raft.and_then(Raft::leader),
+            term: self.view.term(),
+            leader: self.view.leader(),
             configuration_index: raft.map(Raft::configuration_index).unwrap_or_default(),
             cluster: self.view.cluster,
             is_leaving: self.leave_state.is_requested(),
@@ -252,13 +200,13 @@ impl<P: Ports> Group<P> {
             self.record_members();
             if view_key.leader.is_some() && view_key.leader != self.observer.last_leader {
                 self.observer.last_leader = view_key.leader;
-                self.observer.metrics.node.leader_changes.increment(1);
+                self.metrics.node.leader_changes.increment(1);
             }
         }
 
         let previous = self.observer.leader_state;
         let state = match self.view.leader_state(previous, view_key.is_leaving) {
-            LeaderState::Leading(_) if self.is_outnumbered() => LeaderState::Waiting,
+            LeaderState::Leading(_) if self.view.is_outnumbered() => LeaderState::Waiting,
             state => state,
         };
         if state != previous {
@@ -297,7 +245,7 @@ impl<P: Ports> Group<P> {
 
         let applied = self.ports.applied().index.0;
         let waiting = self.queue.waiting_count();
-        let metrics = &mut self.observer.metrics;
+        let metrics = &mut self.metrics;
         metrics.update(status.as_ref(), applied, waiting);
         metrics
             .node
@@ -334,11 +282,9 @@ impl<P: Ports> Group<P> {
         NodeView {
             phase: self.phase(),
             role: raft.map_or(Role::Follower, Raft::role),
-            term: raft.map(Raft::term).unwrap_or_default(),
-            leader: raft.and_then(Raft::leader),
-            configuration: raft
-                .map(|raft| raft.configuration().clone())
-                .unwrap_or_default(),
+            term: self.view.term(),
+            leader: self.view.leader(),
+            configuration: self.view.configuration().cloned().unwrap_or_default(),
             connected: connected.map(|(id, _)| *id).collect(),
         }
     }
@@ -375,8 +321,8 @@ impl<P: Ports> Group<P> {
 
     /// Records how the members have changed. A node that joins skips the changes from before it was added.
     pub(crate) fn record_members(&mut self) {
-        let known = &mut self.reporter.history.configuration;
-        let new = match self.view.raft().map(Raft::configuration) {
+        let known = &mut self.observer.configuration;
+        let new = match self.view.configuration() {
             Some(new) if !new.is_joint() && *new != *known => new.clone(),
             _ => return,
         };
@@ -410,5 +356,39 @@ impl<P: Ports> Group<P> {
                 None,
             );
         }
+    }
+
+    /// Starts timing writes that are about to be passed to the storage, and counts their bytes.
+    pub(crate) fn on_writes_started(&mut self, persists: &[Persist]) {
+        let Some(last) = persists.last() else { return };
+        self.observer
+            .pending_writes
+            .push_back((last.write, self.view.now.instant));
+
+        let bytes = persists
+            .iter()
+            .flat_map(|persist| persist.append.iter())
+            .map(|entry| entry.size_bytes() as u64)
+            .sum();
+        self.metrics.node.appended_bytes.increment(bytes);
+    }
+
+    /// Records the latency of the writes up to `through`, which became durable at `since`.
+    pub(crate) fn on_writes_durable(&mut self, through: WriteId, since: Instant) {
+        let done = self
+            .observer
+            .pending_writes
+            .partition_point(|(write, _)| *write <= through);
+        if done == 0 {
+            return;
+        }
+
+        let (_, oldest) = self.observer.pending_writes[0];
+        self.observer.pending_writes.drain(..done);
+
+        let took = since.saturating_duration_since(oldest);
+        let writes = u32::try_from(done).unwrap_or(u32::MAX);
+        self.metrics.node.write_batch_size.record_size(writes);
+        self.metrics.node.write_duration.record(took);
     }
 }

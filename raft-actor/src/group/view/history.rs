@@ -8,8 +8,7 @@
 
 use std::time::{Instant, SystemTime};
 
-use raft_core::membership::Configuration;
-use raft_core::{DurableMessage, Message, NodeId, OpenMessage, Raft, StepDownReason, Term};
+use raft_core::{DurableMessage, Message, NodeId, OpenMessage, StepDownReason, Term};
 
 use crate::group::Group;
 use crate::group::view::messages::clean_text;
@@ -44,8 +43,8 @@ pub(crate) struct History {
     leader_lost: Option<(Instant, String)>,
     /// The last term whose election a leader has requested.
     transfer_term: Term,
-    /// The last configuration that was not joint.
-    pub(crate) configuration: Configuration,
+    /// Whether an event has made the peers' summaries outdated since they were last requested.
+    pub(crate) has_news: bool,
 }
 
 impl History {
@@ -155,21 +154,21 @@ impl<P: Ports> Group<P> {
             time: SystemTime::UNIX_EPOCH,
             kind,
             node,
-            term: self.view.raft().map(Raft::term).unwrap_or_default(),
+            term: self.view.term(),
             cause: clean_text(cause),
             duration: since.map(|since| now - since),
         };
-        self.reporter.history.add(now, event);
+        self.history.add(now, event);
 
         if !matches!(kind, SnapshotTaken | CheckpointTaken) {
-            self.reporter.last_round = None;
+            self.history.has_news = true;
         }
     }
 
     /// Records an election when a new term has a leader, and remembers why the previous leader was lost.
     pub(crate) fn record_leader(&mut self, term: Term, leader: Option<NodeId>) {
         let now = self.view.now.instant;
-        let history = &mut self.reporter.history;
+        let history = &mut self.history;
         if history.leader_lost.is_none() && history.last_leader == leader.map(|id| (id, term)) {
             // Only this node's role has changed.
             return;
@@ -219,7 +218,7 @@ impl<P: Ports> Group<P> {
             return;
         };
 
-        self.reporter.last_round = None;
+        self.history.has_news = true;
         let lost_at = peer.record.lost_at.take();
         let is_regained = peer.record.has_connected && lost_at.is_some();
         peer.record.has_connected = true;
@@ -238,14 +237,5 @@ impl<P: Ports> Group<P> {
             record.asked_at = None;
             self.record(ConnectionLost, id, cause, None);
         }
-    }
-
-    pub(crate) fn record_version_switch(&mut self, to: crate::ledger::Versions) {
-        self.record(
-            VersionSwitched,
-            self.view.id,
-            &format!("all members support {to}"),
-            None,
-        );
     }
 }

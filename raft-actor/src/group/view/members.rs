@@ -25,6 +25,11 @@ pub(crate) struct KnownMembers {
     pub(crate) configured_addresses: BTreeMap<NodeId, String>,
     /// The names that the certificates of nodes must contain, as configured on this node.
     pub(crate) tls_names: BTreeMap<NodeId, TlsName>,
+    /// Whether this process has started at another address than the one in its log, as a copy of a node does.
+    pub(crate) has_moved: bool,
+    /// Whether most of the listed addresses have belonged to another cluster. This stays set until none of them answers, so
+    /// that the restart of one old node does not let this node serve.
+    pub(crate) has_found_other_cluster: bool,
     /// Whether the configuration may have changed since the last check.
     pub(crate) may_have_changed: bool,
     /// The configuration that was in effect when this node last updated its connections to the members.

@@ -16,19 +16,22 @@ pub(crate) mod serving;
 pub(crate) mod tests;
 pub(crate) mod tick_clock;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use raft_core::{ClusterId, Incarnation, LogId, NodeId, Raft, Recovered, Role};
-use raft_net::Abilities;
+use raft_core::membership::Configuration;
+use raft_core::{ClusterId, Incarnation, LogId, LogIndex, NodeId, Raft, Recovered, Role, Term};
+use raft_net::{Abilities, LocalNode};
 
 use crate::config::TICK;
-use crate::group::snapshots::space::SpaceMonitor;
 use crate::group::view::log_clock::LogClock;
 use crate::group::view::members::{FormationState, KnownMembers};
+use crate::group::view::messages::replica_status::ReplicaStatus;
+use crate::group::view::messages::status_report::StatusReport;
 use crate::group::view::peer::Peer;
 use crate::group::view::serving::Serving;
+use crate::machine::variants::Variants;
+use crate::message::labels::Labels;
 use crate::shared::integrity::Integrity;
 use crate::shared::link::Link;
 use crate::{Config, NodeFailure};
@@ -63,14 +66,22 @@ pub(crate) struct GroupView<L> {
     pub(crate) log_clock: LogClock,
     pub(crate) serving: Serving,
     pub(crate) integrity: Integrity,
+    /// What this node tells its peers about its part in comparisons.
+    pub(crate) replica_status: ReplicaStatus,
+    /// This node's labels, or `None` if it has never had any.
+    pub(crate) labels: Option<Labels>,
+    /// The end of the log when this node, as the leader, last received commands.
+    pub(crate) last_client_command: LogIndex,
     /// Whether this process has ever known a leader.
     pub(crate) has_known_leader: bool,
     /// Whether the first log entry, which contains the cluster id, is being read from disk.
     pub(crate) is_reading_first_entry: bool,
     /// Whether this node has a state machine.
     pub(crate) has_machine: bool,
-    pub(crate) space: Arc<SpaceMonitor>,
-    pub(crate) variants: Option<crate::machine::variants::Variants>,
+    /// Whether the state is in a database.
+    pub(crate) is_on_disk: bool,
+    pub(crate) has_fingerprints: bool,
+    pub(crate) variants: Option<Variants>,
 }
 
 /// The phase of a node's lifecycle.
@@ -138,6 +149,50 @@ impl<L> GroupView<L> {
         self.raft().and_then(Raft::leader)
     }
 
+    pub(crate) fn term(&self) -> Term {
+        self.raft().map_or(Term(0), Raft::term)
+    }
+
+    /// The entry before the first one in this node's log.
+    pub(crate) fn log_start(&self) -> LogIndex {
+        self.raft()
+            .map_or(LogIndex::ZERO, |raft| raft.log_start().index)
+    }
+
+    /// The latest configuration, which may not be committed.
+    pub(crate) fn configuration(&self) -> Option<&Configuration> {
+        self.raft().map(Raft::configuration)
+    }
+
+    pub(crate) fn members(&self) -> BTreeSet<NodeId> {
+        self.configuration()
+            .map(Configuration::members)
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn other_voters(&self) -> impl Iterator<Item = NodeId> {
+        let voters = self.configuration().into_iter().flat_map(|it| &it.voters);
+        voters.copied().filter(|id| *id != self.id)
+    }
+
+    /// Whether this node is the only member, and most of the listed nodes belong to another cluster.
+    pub(crate) fn is_outnumbered(&self) -> bool {
+        self.known_members.has_found_other_cluster && self.is_only_member()
+    }
+
+    pub(crate) fn is_only_member(&self) -> bool {
+        self.members() == [self.id].into()
+    }
+
+    pub(crate) fn is_connected(&self, id: NodeId) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.connected)
+    }
+
+    /// The latest status report of a peer.
+    pub(crate) fn report_of(&self, id: NodeId) -> Option<&StatusReport> {
+        self.peers.get(&id)?.report()
+    }
+
     /// The last entry in this node's log.
     pub(crate) fn last_entry(&self) -> LogId {
         self.raft().map_or(LogId::ZERO, Raft::last)
@@ -179,16 +234,28 @@ impl<L> GroupView<L> {
     pub(crate) fn offline_timeout(&self) -> Duration {
         2 * TICK * self.core_config.election_timeout_ticks_min
     }
+
+    pub(crate) fn peer_reports(
+        &self,
+        id: NodeId,
+        condition: impl Fn(&StatusReport) -> bool,
+    ) -> bool {
+        self.report_of(id).is_some_and(condition)
+    }
 }
 
 impl<L: Link> GroupView<L> {
-    /// Returns the addresses of a peer: first the address of the current connection, then `others`.
-    pub(crate) fn peer_addresses(&self, id: NodeId, others: Vec<String>) -> Vec<String> {
+    pub(crate) fn address_of(&self, id: NodeId, local: &LocalNode) -> Option<String> {
+        self.addresses_of(id, local).into_iter().next()
+    }
+
+    /// The addresses of a peer, beginning with the one at which it is connected.
+    pub(crate) fn addresses_of(&self, id: NodeId, local: &LocalNode) -> Vec<String> {
         let mut all = match self.peers.get(&id) {
             Some(peer) if peer.connected => vec![peer.link.address()],
             _ => Vec::new(),
         };
-        for address in others {
+        for address in local.addresses(id) {
             if !all.contains(&address) {
                 all.push(address);
             }

@@ -3,7 +3,7 @@
 use raft_storage::MetadataUpdate;
 
 use crate::group::Group;
-use crate::group::view::ports::{AfterMetadataWrite, Ports, Task, ToDelivery};
+use crate::group::view::ports::{AfterMetadataWrite, Ports, ToDelivery};
 use crate::shared::integrity::{Finding, Notes};
 
 impl<P: Ports> Group<P> {
@@ -15,10 +15,7 @@ impl<P: Ports> Group<P> {
                 cursors: [(change.key.to_owned(), change.index)].into(),
                 ..MetadataUpdate::default()
             };
-            self.ports.start(Task::Record {
-                update,
-                then: AfterMetadataWrite::DoNothing,
-            });
+            self.ports.record(update, AfterMetadataWrite::DoNothing);
             self.publish_notes(change.notes);
         }
         !changes.is_empty()

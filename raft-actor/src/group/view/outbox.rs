@@ -1,6 +1,6 @@
 //! The output of one event. The event loop sends it afterwards, in a fixed order.
 
-use raft_core::{Commit, NodeId, OpenMessage, Persist, WriteId};
+use raft_core::{Commit, LogIndex, NodeId, OpenMessage, Persist, WriteId};
 
 use crate::shared::message::Apply;
 
@@ -14,6 +14,9 @@ pub(crate) struct PendingOutput {
     /// Commit index notifications that are delayed until the current event has been handled, or until the next entries
     /// are sent if more are expected soon.
     pub(crate) delayed: Vec<(NodeId, OpenMessage)>,
+    pub(crate) have_peers_changed: bool,
+    /// The last entry of a peer's snapshot that this node has just accepted.
+    pub(crate) accepted_snapshot: Option<LogIndex>,
     /// The last durable write. It is cleared once the snapshots recorded by the durable writes have been handled.
     pub(crate) last_durable_write: Option<WriteId>,
 }

@@ -7,6 +7,7 @@ use raft_net::{Abilities, Refusal};
 use tokio::sync::Semaphore;
 
 use crate::group::view::departure::PeerExitDetector;
+use crate::group::view::messages::replica_status::ReplicaStatus;
 use crate::group::view::messages::status_report::{REPORT_INTERVAL, StatusReport};
 use crate::group::view::messages::summary::Summary;
 use crate::group::view::replication::Replication;
@@ -57,11 +58,11 @@ pub(crate) struct PeerRecord {
     /// The labels in the last progress report.
     pub(crate) labels: Option<Labels>,
     /// The peer's last status in comparisons.
-    pub(crate) replica: Option<crate::group::view::messages::replica_status::ReplicaStatus>,
+    pub(crate) replica: Option<ReplicaStatus>,
     /// When the last progress report arrived on the current connection.
     pub(crate) progress_at: Option<Instant>,
     /// How often the peer had started at its last handshake.
-    pub(crate) starts: u64,
+    starts: u64,
     /// The last progress of the peer's log, on any connection to its current process.
     pub(crate) replication: Option<Replication>,
     /// When the oldest unanswered request was sent.
@@ -77,6 +78,14 @@ impl PeerRecord {
     pub(crate) fn quiet_since(&self, now: Instant) -> Option<Instant> {
         self.progress_at
             .filter(|at| now > *at + 2 * REPORT_INTERVAL)
+    }
+
+    /// Records the number of starts in a handshake. The time before a restart is no lack of progress.
+    pub(crate) fn record_start(&mut self, starts: u64) {
+        if self.starts != starts {
+            self.starts = starts;
+            self.replication = None;
+        }
     }
 }
 

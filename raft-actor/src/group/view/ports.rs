@@ -71,6 +71,10 @@ pub(crate) trait Ports: Sized + 'static {
     fn set_batch_timer(&mut self, time: Option<Duration>);
     /// Starts a background task, such as a disk read, outside the group.
     fn start(&mut self, task: Task);
+    /// Starts a [`Task::Record`].
+    fn record(&mut self, update: MetadataUpdate, then: AfterMetadataWrite) {
+        self.start(Task::Record { update, then });
+    }
     /// Returns the function that receives the id of a session which the node opens for itself.
     fn own_session_reply(&mut self) -> OwnSessionReply;
     /// Returns the name of a component of the node that has stopped unexpectedly, if any.

@@ -23,8 +23,6 @@ pub(crate) struct RefusalTracker {
     metrics: Registry,
     counters: BTreeMap<(&'static str, &'static str), Counter>,
     log_limiter: LogRateLimiter,
-    /// Whether this process has started at another address than the one in its log, as a copy of a node does.
-    pub(crate) has_moved: bool,
 }
 
 impl RefusalTracker {
@@ -33,7 +31,6 @@ impl RefusalTracker {
             metrics: metrics.clone(),
             counters: BTreeMap::new(),
             log_limiter: LogRateLimiter::default(),
-            has_moved: false,
         };
 
         for reason in InvalidMessage::ALL {

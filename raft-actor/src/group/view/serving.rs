@@ -7,7 +7,7 @@
 //!
 //! This one definition decides whether a node is ready, whether it is healthy, and whether it should lead. Nodes send
 //! each other a [`StatusReport`], from which a follower learns what is committed even if it lacks the entries.
-//! [`handover`] acts on the result, and [`successor`] chooses the next leader.
+//! [`leadership`](crate::group::leadership) acts on the result.
 //!
 //! Invariants:
 //! - Safety does not depend on anything here.
@@ -18,16 +18,15 @@
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use raft_core::{LogIndex, NodeId, Raft, Role, Term};
 
 use crate::config::TICK;
-use crate::group::leadership::wrong_clock::WrongClocks;
 use crate::group::view::messages::status_report::{REPORT_INTERVAL, StatusReport};
 use crate::group::view::peer::Peer;
-use crate::group::view::{GroupView, Lifecycle, Now};
+use crate::group::view::{GroupView, Lifecycle};
 use crate::ledger::{ApplyProgress, Versions};
 use crate::monitoring::NotReady;
 
@@ -51,19 +50,6 @@ pub(crate) struct PeerReportState {
     pub(crate) reliable_from: Option<Instant>,
     /// How many times the peer became unable to serve requests while it was the leader.
     failures: u32,
-}
-
-impl PeerReportState {
-    /// Returns how far this node's system clock is ahead of the peer's, if the report is recent.
-    pub(crate) fn clock_difference_ms(&self, now: Now) -> Option<i64> {
-        let is_recent = now.instant < self.received + 5 * REPORT_INTERVAL;
-        if !is_recent {
-            return None;
-        }
-
-        let peer_ms = self.report.unix_time_ms;
-        Some(now.unix_time_ms.wrapping_sub(peer_ms).cast_signed())
-    }
 }
 
 /// Whether a task that is meant for the leader runs on this node.
@@ -149,9 +135,10 @@ pub(crate) struct Serving {
     not_applying: Standstill,
     /// For how long the applier has done nothing at all, not even its periodic tasks.
     blocked: Standstill,
-    /// For each voter, how many of its recent syncs were [late](slow_disk). Empty unless this node leads.
+    /// For each voter, how many of its recent syncs were [late](crate::group::leadership::slow_disk). Empty unless this node leads.
     pub(crate) late_syncs: BTreeMap<NodeId, u32>,
-    pub(crate) wrong_clocks: WrongClocks,
+    /// The nodes whose clocks a majority contradicts, which can include this one.
+    pub(crate) wrong_clocks: BTreeSet<NodeId>,
 }
 
 impl Serving {
@@ -480,11 +467,22 @@ impl<L> GroupView<L> {
         let applied = if id == self.id {
             self.serving.progress.index
         } else {
-            self.peers
-                .get(&id)
-                .and_then(|peer| peer.report())
+            self.report_of(id)
                 .map_or(LogIndex::ZERO, |report| report.applied)
         };
         commit.0.saturating_sub(applied.0)
+    }
+
+    /// Returns how far this node's clock is ahead of that of node `id`, if that is known from a recent report.
+    pub(crate) fn clock_difference_ms(&self, id: NodeId) -> Option<i64> {
+        if id == self.id {
+            return Some(0);
+        }
+
+        let peer = self.peers.get(&id).filter(|peer| peer.connected)?;
+        let last = peer.reported.as_ref()?;
+        let difference = self.now.unix_time_ms.wrapping_sub(last.report.unix_time_ms);
+        let is_recent = self.now.instant < last.received + 5 * REPORT_INTERVAL;
+        is_recent.then_some(difference.cast_signed())
     }
 }

@@ -41,10 +41,7 @@ pub(crate) fn follower_view(id: NodeId) -> View {
         peers: others.map(|id| (id, Peer::new(()))).collect(),
         known_members: KnownMembers {
             recorded: Configuration::of(VOTERS),
-            configured_addresses: BTreeMap::new(),
-            tls_names: BTreeMap::new(),
-            may_have_changed: false,
-            last_configuration: None,
+            ..KnownMembers::default()
         },
         leader_since: None,
         log_clock: LogClock::recover(&*log, &ApplyProgress::default(), LogIndex::ZERO).unwrap(),
@@ -53,7 +50,11 @@ pub(crate) fn follower_view(id: NodeId) -> View {
         has_known_leader: false,
         is_reading_first_entry: false,
         has_machine: false,
-        space: Arc::default(),
+        is_on_disk: false,
+        has_fingerprints: false,
+        replica_status: ReplicaStatus::default(),
+        labels: None,
+        last_client_command: LogIndex::ZERO,
         variants: None,
         config: crate::Config::without_id(),
     }

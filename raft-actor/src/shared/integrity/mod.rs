@@ -191,6 +191,10 @@ impl Integrity {
         self.damage
     }
 
+    pub(crate) fn has_damaged_database(&self) -> bool {
+        self.damage.is_some()
+    }
+
     /// Whether this process or an earlier one has found damage, and the database has not passed a check since.
     pub(crate) fn needs_database_check(&self) -> bool {
         self.notes.get(Note::Damaged).is_some()

@@ -91,7 +91,7 @@ fn on_a_small_disk_a_cursor_keeps_its_entries_through_several_snapshots() {
     config.snapshots.every_bytes = 256 << 20;
     let mut single = SingleNode::new(config, EmptyMachine);
     let cursor = single.commit(UNIT);
-    single.node.group.view.space = Arc::new(
+    single.node.group.space = Arc::new(
         crate::group::snapshots::space::SpaceMonitor::with_log_room(90 << 20),
     );
     *raft_net::lock(&single.node.group.memory.cursors) = [("reader".to_owned(), cursor)].into();

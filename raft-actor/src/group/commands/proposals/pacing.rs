@@ -275,6 +275,16 @@ impl<P: Ports> Group<P> {
         self.router.pacer.stop_holding();
         self.flush_proposals();
     }
+
+    pub(crate) fn on_batch_timer_expired(&mut self) {
+        self.router.is_hold_timer_set = false;
+        self.flush_proposals();
+    }
+
+    /// Whether this leader is about to send more entries.
+    pub(crate) fn expects_next_batch(&self) -> bool {
+        self.router.pacer.expects_next_batch(self.view.now.instant) && self.view.leads()
+    }
 }
 
 #[cfg(test)]

@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 
 use actix::Message;
 
+use crate::config::MAX_TIMEOUT;
 use crate::ledger::Request;
-use crate::message::IdSource;
-use crate::message::OnBusy;
 use crate::message::reply::{Caller, DeferredReply, Reply, deferred_reply};
+use crate::message::{IdSource, OnBusy};
 use crate::messages::ProposeBatch;
 use crate::sessions::{Cancel, Cancellation, CloseSession, SessionId};
 use crate::shared::proposal::batch::replies;
@@ -25,8 +25,6 @@ use crate::shared::proposal::{Budget, Permit, Proposal, ReplyTo, Waiter, node_en
 use crate::shared::stop_failures::StopFailures;
 use crate::{Committed, NodeFailure, OpenSession, Propose, ProposeError, metrics};
 
-/// The longest time that a proposal may wait for its outcome.
-pub(crate) const MAX_TIMEOUT: Duration = Duration::from_hours(24);
 /// The shortest idle timeout that a session can have.
 const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_SESSION_TIMEOUT: Duration = Duration::from_hours(366 * 24);

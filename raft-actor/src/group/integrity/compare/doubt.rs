@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use raft_core::{LogIndex, NodeId};
+use raft_core::LogIndex;
 
 use super::verdict::compared_parts;
 use crate::group::Group;
@@ -54,9 +54,9 @@ impl<P: Ports> Group<P> {
             return None;
         };
 
-        let marker = self.comparer.own.marker;
+        let marker = self.view.replica_status.marker;
         let own = if marker > history_end {
-            fingerprint_at(&self.comparer.own, marker)
+            fingerprint_at(&self.view.replica_status, marker)
         } else {
             None
         };
@@ -80,21 +80,14 @@ impl<P: Ports> Group<P> {
         None
     }
 
-    pub(crate) fn other_voters(&self) -> impl Iterator<Item = NodeId> {
-        let voters = self.view.raft().map(|raft| &raft.configuration().voters);
-        voters
-            .into_iter()
-            .flatten()
-            .copied()
-            .filter(|id| *id != self.view.id)
-    }
-
     /// Returns the statuses of the voters with which this node can compare its state.
     fn witnesses(&self) -> impl Iterator<Item = &ReplicaStatus> {
         let version = self.ports.applied().supported.machine;
-        let can_compare = self.comparer.has_fingerprints && !cannot_fingerprint(&self.comparer.own);
+        let can_compare =
+            self.view.has_fingerprints && !cannot_fingerprint(&self.view.replica_status);
 
-        self.other_voters()
+        self.view
+            .other_voters()
             .filter(move |id| can_compare && self.view.can_serve(*id))
             .filter_map(|id| self.view.peers.get(&id))
             .filter(move |peer| peer.connected && peer.abilities.machine_version == version)
@@ -116,8 +109,8 @@ impl<P: Ports> Group<P> {
     fn end_doubt_without_witness(&mut self) {
         let now = self.view.now.instant;
         let since = *self.comparer.without_witness_since.get_or_insert(now);
-        let may_find_one = self.comparer.has_fingerprints
-            && self.other_voters().next().is_some()
+        let may_find_one = self.view.has_fingerprints
+            && self.view.other_voters().next().is_some()
             && now < since + MAX_WAIT_FOR_WITNESS;
 
         if !may_find_one && self.record_finding(Finding::NoWitness) {

@@ -19,11 +19,11 @@ impl<P: Ports> Group<P> {
             && self.view.life.running().is_some()
             && let Some(status) = decode::<ReplicaStatus>(COMPARISON_TAG, data)
         {
-            self.comparer
-                .record_marker(status.newest_marker, self.view.now.instant);
-
+            let newest_marker = status.newest_marker;
             let decision = status.decision.clone();
             peer.record.replica = Some(status);
+
+            self.record_marker(newest_marker);
             if let Some(decision) = decision {
                 self.follow_decision(&decision);
             }
@@ -31,22 +31,18 @@ impl<P: Ports> Group<P> {
     }
 
     pub(crate) fn send_replica_status(&mut self) {
-        let comparer = &mut self.comparer;
         let now = self.view.now.instant;
-        let (sent, sent_at) = &comparer.sent;
-        if comparer.own == *sent && now < *sent_at + STATUS_INTERVAL {
-            return;
-        }
-
-        comparer.sent = (comparer.own.clone(), now);
-        for id in self.view.peers.keys().copied().collect::<Vec<_>>() {
-            self.send_replica_status_to(id);
+        let own = &self.view.replica_status;
+        let (sent, sent_at) = &self.comparer.sent;
+        if own != sent || now >= *sent_at + STATUS_INTERVAL {
+            self.comparer.sent = (own.clone(), now);
+            self.send_to_all(&encode(COMPARISON_TAG, own));
         }
     }
 
     pub(crate) fn send_replica_status_to(&mut self, id: NodeId) {
         if self.view.has_machine {
-            self.send_without_answer(id, encode(COMPARISON_TAG, &self.comparer.own));
+            self.send_tagged(id, encode(COMPARISON_TAG, &self.view.replica_status));
         }
     }
 
@@ -57,10 +53,10 @@ impl<P: Ports> Group<P> {
         digest: u128,
         announced: bool,
     ) {
-        let data = encode(DIGEST_WITHOUT_VOTE_TAG, &(index, digest, announced));
-        for id in self.view.peers.keys().copied().collect::<Vec<_>>() {
-            self.send_without_answer(id, data.clone());
-        }
+        self.send_to_all(&encode(
+            DIGEST_WITHOUT_VOTE_TAG,
+            &(index, digest, announced),
+        ));
     }
 
     pub(crate) fn receive_digest_without_vote(&mut self, from: NodeId, data: &[u8]) {

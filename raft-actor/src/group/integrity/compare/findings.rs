@@ -40,7 +40,7 @@ impl<P: Ports> Group<P> {
     /// Publishes the notes with which this node has started.
     pub(crate) fn adopt_notes(&mut self) {
         let compares_responses = self.view.config.compare_responses;
-        if self.view.has_machine && !self.comparer.has_fingerprints && !compares_responses {
+        if self.view.has_machine && !self.view.has_fingerprints && !compares_responses {
             tracing::info!(
                 "this node compares nothing with the other replicas, because the state machine has no fingerprint, and \
                  `compare_responses` is off"
@@ -65,7 +65,7 @@ impl<P: Ports> Group<P> {
         if let Some(outvoted) = integrity.outvoted() {
             return Some(HealthWarning::Outvoted {
                 index: outvoted.index,
-                is_rebuilding: integrity.is_rebuilding() && self.comparer.rebuild.is_active(),
+                is_rebuilding: integrity.is_rebuilding() && self.rebuild.is_active(),
                 log_bytes: self.log_growth_bytes(),
             });
         }
@@ -108,7 +108,7 @@ impl<P: Ports> Group<P> {
             return None;
         }
 
-        let found = Comparison::of(index, configuration, |id| self.replica_status(id));
+        let found = Comparison::of(index, configuration, |id| self.view.status_of(id));
 
         // A member forgets its result when it restarts, which must not change the verdict.
         let has_lost = |old: &ComparedMember| {
@@ -135,6 +135,9 @@ impl<P: Ports> Group<P> {
     fn record_verdict(&mut self, found: &Comparison) {
         let index = found.index;
         let parts = found.describe_parts();
+        let Some(configuration) = self.view.configuration() else {
+            return;
+        };
 
         match found.verdict {
             Verdict::Equal => {
@@ -157,19 +160,17 @@ impl<P: Ports> Group<P> {
 
                 // Outvoted nodes have a warning of their own. They may also wait for a snapshot, which a leader does
                 // not send while it knows of a difference.
-                let votes = |id| {
-                    self.view
-                        .raft()
-                        .is_some_and(|it| it.configuration().votes(id))
-                };
                 let covers_serving_voters = found
                     .members
                     .iter()
                     .filter(|member| member.missing.is_some())
-                    .all(|member| self.is_outvoted_or_halted(member.id) || !votes(member.id));
+                    .all(|member| {
+                        self.view.is_outvoted_or_halted(member.id)
+                            || !configuration.votes(member.id)
+                    });
                 if covers_serving_voters {
                     self.record_finding(Finding::OthersOutvoted);
-                } else if self.has_majority_in(found) {
+                } else if found.confirms(self.view.id, configuration) {
                     self.record_finding(Finding::MajorityEqual);
                 }
             }
@@ -192,18 +193,10 @@ impl<P: Ports> Group<P> {
             Verdict::Tie => {
                 tracing::error!(%index, "the replicas differ in {parts}, and no majority agrees: stop the clients that write, replace no node, and run `raftctl compare`");
 
-                let configuration = self.view.raft().map(|raft| raft.configuration());
-                let is_disputed =
-                    configuration.is_some_and(|it| found.disputes_responses(self.view.id, it));
+                let is_disputed = found.disputes_responses(self.view.id, configuration);
                 self.record_difference(Finding::Tie { index, is_disputed });
             }
         }
-    }
-
-    /// Whether a majority has taken part in a comparison that has found no difference.
-    fn has_majority_in(&self, found: &Comparison) -> bool {
-        let configuration = self.view.raft().map(|raft| raft.configuration());
-        configuration.is_some_and(|it| found.confirms(self.view.id, it))
     }
 
     /// Records a finding with which a difference can begin. Returns whether the finding has changed a note.
@@ -231,8 +224,9 @@ impl<P: Ports> Group<P> {
     /// Tells the peers why this node is about to stop, so that they can tell the operator.
     pub(crate) fn on_diverged(&mut self, index: LogIndex) {
         self.become_outvoted(index, "its responses differ from the majority's");
-        self.comparer.own.is_outvoted_or_halted = true;
-        self.send_replica_status();
+        if self.view.has_machine {
+            self.send_replica_status();
+        }
     }
 
     /// Takes this node out of service, because its state differs at `index`, which it must have applied.

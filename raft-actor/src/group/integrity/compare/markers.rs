@@ -37,7 +37,7 @@ impl<P: Ports> Group<P> {
                 return status.parts.is_none();
             }
 
-            let report = view.peers.get(&id).and_then(|peer| peer.report());
+            let report = view.report_of(id);
             let is_behind = report.map_or(view.serving.progress.index, |it| it.applied) < marker;
             waited < MAX_WAIT_FOR_STATUS
                 || (is_behind && (view.can_serve(id) || waited < MAX_WAIT_FOR_MARKER))
@@ -52,7 +52,7 @@ impl<P: Ports> Group<P> {
 
         marker > LogIndex::ZERO
             && waited < MAX_WAIT_FOR_FINGERPRINT
-            && (awaits_status || self.live_statuses().any(is_awaited))
+            && (awaits_status || self.view.live_statuses().any(is_awaited))
     }
 
     /// Returns the index after which this node needs a comparison.
@@ -79,7 +79,7 @@ impl<P: Ports> Group<P> {
         };
         let may_change = (integrity.copied_at().is_some() || differs)
             && can_take_part(view.id)
-            && self.live_statuses().any(has_changed);
+            && self.view.live_statuses().any(has_changed);
 
         // A command or an edit can also end a difference.
         let since = comparer.findings.differs_since;
@@ -100,17 +100,17 @@ impl<P: Ports> Group<P> {
         let comparer = &self.comparer;
         let now = self.view.now.instant;
         let applied = self.ports.applied();
-        let is_current =
-            self.view.leads() && self.view.raft().is_some_and(|it| it.term() == applied.term);
+        let is_current = self.view.leads() && self.view.term() == applied.term;
         let was_just_busy = comparer
             .busy_at
             .is_some_and(|at| now < at + STATUS_INTERVAL);
-        if !is_current || comparer.own.is_paused() || was_just_busy {
+        if !is_current || self.view.replica_status.is_paused() || was_just_busy {
             return;
         }
 
         let (newest, _) = comparer.marker;
         let is_wanted = self
+            .view
             .live_statuses()
             .filter_map(|(_, status)| status.wants_marker_after)
             .any(|index| index >= newest);
@@ -118,7 +118,7 @@ impl<P: Ports> Group<P> {
         // The periods are fixed in log time, so restarts and elections do not postpone a comparison.
         let now_ms = self.log_time_ms();
         let is_due = match self.view.config.compare_every {
-            Some(every) if self.comparer.has_fingerprints => {
+            Some(every) if self.view.has_fingerprints => {
                 let period = |time_ms: u64| u128::from(time_ms) / every.as_millis();
                 period(self.comparer.marker_time_ms) < period(now_ms)
             }

@@ -1,8 +1,8 @@
 //! Compares the states of the replicas.
 //!
 //! The leader appends a *marker*, an entry without effect. Each node pins its state at that entry, hashes it on another
-//! thread, and sends the fingerprint to all peers ([`status`]). Every node then reaches the same [`verdict`], and keeps
-//! it as a [finding](findings). An operator can [trust](request) one node, and the others then [rebuild] their states.
+//! thread, and sends the fingerprint to all peers ([`exchange`]). Every node then reaches the same [`verdict`], and keeps
+//! it as a [finding](findings). An operator can [trust](request) one node, and the others then [rebuild](crate::group::snapshots::rebuild) their states.
 //!
 //! Invariants:
 //! - A majority can be wrong, so no node discards its state on its own judgement.
@@ -32,7 +32,7 @@ use raft_core::{LogId, LogIndex};
 pub(crate) use self::request::CompareReply;
 use crate::comparison::PartHash;
 use crate::group::Group;
-use crate::group::snapshots::rebuild;
+use crate::group::view::GroupView;
 use crate::group::view::messages::clean_text;
 use crate::group::view::messages::replica_status::ReplicaStatus;
 use crate::group::view::ports::{Ports, Task};
@@ -50,10 +50,8 @@ pub(crate) const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node's part in comparisons. See the [module documentation](self).
 pub(crate) struct Comparer {
-    pub(crate) has_fingerprints: bool,
     /// The markers up to this index are from before this node's current state.
     pub(crate) ignored_through: LogIndex,
-    pub(crate) own: ReplicaStatus,
     /// The status that the peers have received last, and when.
     pub(crate) sent: (ReplicaStatus, Instant),
     /// The digest for the fingerprint that is being computed. Dropping the `Arc` cancels the work.
@@ -74,29 +72,18 @@ pub(crate) struct Comparer {
     without_witness_since: Option<Instant>,
     findings: findings::Findings,
     requests: request::Requests,
-    pub(crate) rebuild: rebuild::Rebuild,
-    pub(crate) outvoted_gauge: Gauge,
     agreement_gauge: Gauge,
 }
 
 impl Comparer {
-    pub(crate) fn new<L>(
-        view: &crate::group::view::GroupView<L>,
-        has_fingerprints: bool,
-        metrics: &Registry,
-    ) -> Self {
+    pub(crate) fn new<L>(view: &GroupView<L>, metrics: &Registry) -> Self {
         let now = view.now.instant;
-        let is_scheduled = has_fingerprints && view.config.compare_every.is_some();
+        let is_scheduled = view.has_fingerprints && view.config.compare_every.is_some();
         let agreement_gauge = metrics.gauge("raft_last_agreement_timestamp_seconds", &[]);
         agreement_gauge.set(if is_scheduled { 0.0 } else { -1.0 });
 
         Self {
-            has_fingerprints,
             ignored_through: LogIndex::ZERO,
-            own: ReplicaStatus {
-                ignores_responses: !view.config.compare_responses,
-                ..ReplicaStatus::default()
-            },
             sent: (ReplicaStatus::default(), now),
             hashing: None,
             marker: (LogIndex::ZERO, now),
@@ -109,18 +96,13 @@ impl Comparer {
             without_witness_since: None,
             findings: findings::Findings::new(now),
             requests: request::Requests::default(),
-            rebuild: rebuild::Rebuild::default(),
-            outvoted_gauge: metrics.gauge("raft_outvoted", &[]),
             agreement_gauge,
         }
     }
 
-    pub(crate) fn record_marker(&mut self, index: LogIndex, now: Instant) {
-        if index > self.marker.0 {
-            self.own.newest_marker = index;
-            self.marker = (index, now);
-            self.busy_at = Some(now);
-        }
+    /// Returns the last finished comparison, and its age if that is known.
+    pub(crate) fn last(&self, now: Instant) -> (Option<&Comparison>, Option<Duration>) {
+        (self.last.as_ref(), self.last_at.map(|at| now - at))
     }
 
     /// Records the log time of a marker that this node has applied.
@@ -130,29 +112,46 @@ impl Comparer {
 }
 
 impl<P: Ports> Group<P> {
+    fn record_marker(&mut self, index: LogIndex) {
+        let now = self.view.now.instant;
+        if index > self.comparer.marker.0 {
+            self.view.replica_status.newest_marker = index;
+            self.comparer.marker = (index, now);
+            self.comparer.busy_at = Some(now);
+        }
+    }
+
+    /// Called when a peer's snapshot, which ends at `last`, replaces the state.
+    pub(crate) fn forget_fingerprint(&mut self, last: LogIndex) {
+        self.view.replica_status.marker = LogIndex::ZERO;
+        self.view.replica_status.parts = None;
+        self.comparer.ignored_through = last;
+        self.comparer.hashing = None;
+    }
+
     /// Starts to hash the state at a marker, and cancels the work for an earlier one.
     pub(crate) fn on_state_pinned(&mut self, pinned: PinnedState) {
-        let comparer = &mut self.comparer;
         let index = pinned.index;
-        comparer.record_marker_time(pinned.log_time_ms);
-        if index <= comparer.ignored_through {
+        self.comparer.record_marker_time(pinned.log_time_ms);
+        if index <= self.comparer.ignored_through {
             return;
         }
+        self.record_marker(index);
 
-        comparer.record_marker(index, self.view.now.instant);
-        comparer.has_fingerprints = !pinned.writer.as_ref().is_ok_and(|it| it.0.is_none());
         let applied = self.ports.applied();
-        self.view.integrity.set_new_doubt(applied.has_new_doubt);
-        comparer.own.is_copy = !self.view.integrity.votes_with_fingerprint();
-        comparer.own.version = comparer
-            .has_fingerprints
-            .then_some(applied.supported.machine);
-        comparer.own.marker = index;
-        comparer.own.parts = None;
+        let view = &mut self.view;
+        view.has_fingerprints = !pinned.writer.as_ref().is_ok_and(|it| it.0.is_none());
+        view.integrity.set_new_doubt(applied.has_new_doubt);
+
+        let own = &mut view.replica_status;
+        own.is_copy = !view.integrity.votes_with_fingerprint();
+        own.version = view.has_fingerprints.then_some(applied.supported.machine);
+        own.marker = index;
+        own.parts = None;
 
         let token = Arc::new(());
         let requester = Arc::downgrade(&token);
-        comparer.hashing = Some((pinned.digest, token));
+        self.comparer.hashing = Some((pinned.digest, token));
 
         match pinned.writer.map(|mut writer| writer.0.take()) {
             Ok(Some(writer)) => self.ports.start(Task::Fingerprint {
@@ -167,11 +166,10 @@ impl<P: Ports> Group<P> {
     }
 
     pub(crate) fn on_fingerprint(&mut self, index: LogIndex, mut parts: Result<Parts, String>) {
-        let comparer = &mut self.comparer;
-        if comparer.own.marker != index {
+        if self.view.replica_status.marker != index {
             return;
         }
-        let Some((hash, _)) = comparer.hashing.take() else {
+        let Some((hash, _)) = self.comparer.hashing.take() else {
             return;
         };
 
@@ -184,7 +182,7 @@ impl<P: Ports> Group<P> {
                 *why = clean_text(&format!("its fingerprint has failed: {why}"));
             }
         }
-        comparer.own.parts = Some(parts);
+        self.view.replica_status.parts = Some(parts);
     }
 
     /// Cancels the fingerprint and answers the callers, because the node is stopping.
@@ -212,7 +210,8 @@ impl<P: Ports> Group<P> {
         self.answer_compare_requests();
 
         if self.view.life.running().is_some() {
-            self.comparer.own.wants_marker_after = self.resolve_doubt().max(self.wanted_marker());
+            self.view.replica_status.wants_marker_after =
+                self.resolve_doubt().max(self.wanted_marker());
             self.write_due_marker();
             self.log_growth_while_outvoted();
             self.continue_rebuild();

@@ -66,14 +66,10 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    fn members(&self) -> impl Iterator<Item = NodeId> + use<P> {
-        let members = self.view.raft().map(|it| it.configuration().members());
-        members.into_iter().flatten()
-    }
-
     fn begin_trust(&mut self, trusted: NodeId) -> Result<(), CompareError> {
         let is_voter = |raft: &Raft| raft.configuration().voters.contains(&trusted);
         let status = self
+            .view
             .live_statuses()
             .find(|(id, _)| *id == trusted)
             .map(|(_, it)| it.clone());
@@ -88,7 +84,12 @@ impl<P: Ports> Group<P> {
             }
             // A node that waits for a rebuild cannot be compared, so all other members are declared wrong.
             Some(status) if status.is_rebuilding => {
-                let wrong = self.members().filter(|id| *id != trusted).collect();
+                let wrong = self
+                    .view
+                    .members()
+                    .into_iter()
+                    .filter(|id| *id != trusted)
+                    .collect();
                 return self.decide(self.undecided_index(), trusted, wrong);
             }
             Some(_) => return Ok(()),
@@ -98,8 +99,9 @@ impl<P: Ports> Group<P> {
 
     /// Returns the index for a decision that has no comparison.
     fn undecided_index(&self) -> LogIndex {
-        let last = self.view.raft().map(|it| it.last().index);
-        last.unwrap_or_default()
+        self.view
+            .last_entry()
+            .index
             .max(self.comparer.marker.0)
             .max(self.comparer.requests.decided_at.next())
     }
@@ -112,7 +114,7 @@ impl<P: Ports> Group<P> {
             .repeats_decision_until
             .is_none_or(|until| until < now)
         {
-            self.comparer.own.decision = None;
+            self.view.replica_status.decision = None;
         }
 
         let timeout = super::STATUS_INTERVAL + self.view.config.propose_timeout;
@@ -145,8 +147,10 @@ impl<P: Ports> Group<P> {
     /// is committed until the node is rebuilt. Returns whether a rebuild has begun.
     fn trust_leader_without_comparison(&mut self, trusted: NodeId) -> bool {
         let wrong: Vec<_> = self
+            .view
             .members()
-            .filter(|id| self.is_outvoted_or_halted(*id))
+            .into_iter()
+            .filter(|id| self.view.is_outvoted_or_halted(*id))
             .collect();
         if self.view.leader() != Some(trusted) || wrong.is_empty() || wrong.contains(&trusted) {
             return false;
@@ -167,18 +171,22 @@ impl<P: Ports> Group<P> {
 
         // Ignored responses must take no healthy node out of service during a repair. If there is nothing to repair, the
         // operator wants to make the responses equal, so that they can be compared again.
-        let has_damage = self.members().any(|id| self.has_damaged_database(id));
+        let has_damage = self
+            .view
+            .members()
+            .into_iter()
+            .any(|id| self.view.has_damaged_database(id));
         let counts_responses = found.verdict == Verdict::Equal && !has_damage;
 
         let wrong = found
             .members
             .iter()
             .filter(|member| {
-                if self.has_damaged_database(member.id) {
+                if self.view.has_damaged_database(member.id) {
                     true
                 } else if member.missing.is_some() {
-                    self.is_outvoted_or_halted(member.id)
-                        || self.waits_at_removed_variant(member.id, trusted)
+                    self.view.is_outvoted_or_halted(member.id)
+                        || self.view.waits_at_removed_variant(member.id, trusted)
                 } else if counts_responses {
                     member.ignored_responses != right.ignored_responses
                 } else {
@@ -201,7 +209,7 @@ impl<P: Ports> Group<P> {
     /// Stops repeating the operator's decision, so that a node that restarts does not follow it a second time. Called
     /// when the replicas agree.
     pub(super) fn end_decision(&mut self) {
-        self.comparer.own.decision = None;
+        self.view.replica_status.decision = None;
         self.comparer.requests.ignores_digests_until = None;
     }
 
@@ -211,7 +219,7 @@ impl<P: Ports> Group<P> {
         trusted: NodeId,
         wrong: Vec<NodeId>,
     ) -> Result<(), CompareError> {
-        if self.has_damaged_database(trusted) {
+        if self.view.has_damaged_database(trusted) {
             return Err(CompareError::CannotTrust(
                 trusted,
                 "its database is damaged".into(),
@@ -224,7 +232,7 @@ impl<P: Ports> Group<P> {
             wrong,
         };
         self.follow_decision(&decision);
-        self.comparer.own.decision = Some(decision);
+        self.view.replica_status.decision = Some(decision);
         self.comparer.requests.repeats_decision_until = Some(self.view.now.instant + DECISION_TIME);
         Ok(())
     }
@@ -253,7 +261,7 @@ impl<P: Ports> Group<P> {
             self.become_outvoted(index.min(applied), &why);
 
             let can_rebuild = !self.ports.applied().waits_at_variant
-                || self.waits_at_removed_variant(self.view.id, trusted);
+                || self.view.waits_at_removed_variant(self.view.id, trusted);
             self.record_finding(Finding::DeclaredWrong { index, can_rebuild });
             if !can_rebuild {
                 tracing::error!(
@@ -262,10 +270,10 @@ impl<P: Ports> Group<P> {
                 return;
             }
 
-            let has_fingerprints = self.comparer.own.version.is_some();
-            self.comparer.rebuild.has_trusted_state =
+            let has_fingerprints = self.view.replica_status.version.is_some();
+            let has_trusted_state =
                 has_fingerprints && self.has_same_fingerprint(trusted, index, false);
-            self.comparer.rebuild.retry_now();
+            self.rebuild.begin(has_trusted_state);
         } else if trusted == self.view.id
             || self.has_same_fingerprint(trusted, index, self.view.config.compare_responses)
         {
@@ -279,7 +287,7 @@ impl<P: Ports> Group<P> {
     /// Whether this node and node `id` have reported the same fingerprint for the marker at `index`.
     fn has_same_fingerprint(&self, id: NodeId, index: LogIndex, covers_responses: bool) -> bool {
         let parts = |id| {
-            let status = self.replica_status(id).filter(|it| it.marker == index)?;
+            let status = self.view.status_of(id).filter(|it| it.marker == index)?;
             let parts = status.parts.as_ref()?.as_ref().ok()?;
             Some(compared_parts(parts, covers_responses))
         };

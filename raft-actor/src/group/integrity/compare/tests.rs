@@ -43,7 +43,7 @@ fn status(node: &mut Node, id: NodeId) -> &mut ReplicaStatus {
     let group = node.group();
     match group.view.peers.get_mut(&id) {
         Some(peer) => peer.record.replica.get_or_insert_default(),
-        None => &mut group.comparer.own,
+        None => &mut group.view.replica_status,
     }
 }
 
@@ -54,8 +54,7 @@ fn report(node: &mut Node, ids: [NodeId; 3], index: LogIndex, states: [u128; 3])
         status.marker = if hash == 0 { LogIndex::ZERO } else { index };
         status.parts = Some(Ok([("part".to_owned(), PartHash { rows: 1, hash })].into()));
     }
-    let group = node.group();
-    group.comparer.record_marker(index, group.view.now.instant);
+    node.group().record_marker(index);
 }
 
 /// Returns whether the node has noted a difference after this comparison.
@@ -83,7 +82,7 @@ fn trust(node: &mut Node, id: NodeId, meanwhile: impl FnOnce(&mut Node)) -> Opti
     node.group().start_comparison(Compare::trusting(id), reply);
     meanwhile(node);
     node.group().answer_compare_requests();
-    let mut wrong = node.group().comparer.own.decision.take()?.wrong;
+    let mut wrong = node.group().view.replica_status.decision.take()?.wrong;
     wrong.sort();
     Some(wrong)
 }
@@ -315,7 +314,13 @@ async fn trust_waits_for_a_new_comparison_and_spares_a_node_that_was_not_compare
     differs_after(&mut node, ids, MARKER.next(), [1, 2, 0]);
     node.group().answer_compare_requests();
     assert_eq!(
-        node.group().comparer.own.decision.take().unwrap().wrong,
+        node.group()
+            .view
+            .replica_status
+            .decision
+            .take()
+            .unwrap()
+            .wrong,
         [ids[1]]
     );
 }
@@ -382,10 +387,7 @@ async fn a_leader_whose_state_is_in_doubt_does_nothing_for_a_rebuild() {
         let group = node.group();
         group.set_note(note.unwrap_or(COPY), Some(MARKER));
         group.serve_rebuilds();
-        assert_eq!(
-            group.comparer.rebuild.next_transfers.is_empty(),
-            note.is_some()
-        );
+        assert_eq!(group.rebuild.next_transfers.is_empty(), note.is_some());
     }
 }
 
@@ -411,7 +413,7 @@ async fn a_snapshot_is_kept_during_its_trial_and_a_failed_trial_causes_a_pause()
 async fn a_rebuilt_node_is_a_copy_even_without_fingerprints_and_waits_until_its_snapshot_is_recorded()
  {
     let (mut node, ids) = leader();
-    assert!(!node.group().comparer.has_fingerprints);
+    assert!(!node.group().view.has_fingerprints);
     follow(&mut node, MARKER, ids[1], &[ids[0]]);
     // The process ends after this note is stored, and before the snapshot is recorded.
     node.group().become_copy(MARKER.next());
@@ -473,7 +475,7 @@ fn a_variant_counts_as_removed_only_with_the_same_variants_and_versions() {
         let (mut node, [_, waiting, trusted]) = leader();
         status(&mut node, waiting).waits_at_variant = true;
         change(&mut node.group().view.peers.get_mut(&trusted).unwrap().abilities);
-        node.group().waits_at_removed_variant(waiting, trusted)
+        node.group().view.waits_at_removed_variant(waiting, trusted)
     });
     assert_eq!(results, [true, false, false, false]);
 }
@@ -483,7 +485,7 @@ async fn a_node_that_waits_at_a_variant_is_rebuilt_only_with_a_database_and_the_
     for (is_on_disk, is_same_program) in [(true, true), (true, false), (false, true)] {
         let (mut node, [own, trusted, _]) = leader();
         let group = node.group();
-        group.snapshots.is_on_disk = is_on_disk;
+        group.view.is_on_disk = is_on_disk;
         let mut abilities = group.view.abilities();
         if !is_same_program {
             abilities.set_variants(&["New"]);

@@ -47,12 +47,11 @@ impl<P: Ports> Group<P> {
                 .and_then(|steps| self.begin_change(steps, forced, skip_handover)),
             Action::Maintenance(steps) => self.begin_change(steps.clone(), forced, skip_handover),
             Action::Admit(request, certificate) => {
-                let addresses_of = |id| self.addresses_of(id);
                 let steps = self.admissions.admission_steps(
                     request,
                     certificate.as_ref(),
                     &self.view,
-                    addresses_of,
+                    |id| self.view.address_of(id, self.ports.local()),
                 );
                 match steps {
                     Ok(steps) => self.begin_change(steps, forced, skip_handover),
@@ -215,8 +214,7 @@ impl<P: Ports> Group<P> {
             return Ok(Attempt::Progressed);
         }
 
-        let is_connected = view.peers.get(&to).is_some_and(|peer| peer.connected);
-        if voters.contains(&to) && is_connected && !view.can_serve(to) {
+        if voters.contains(&to) && view.is_connected(to) && !view.can_serve(to) {
             return wait_or_fail(MembershipError::NotTransferred { to });
         }
 

@@ -189,7 +189,7 @@ impl<P: Ports> Group<P> {
 
         if leader != view.id {
             view.config.steps.reach(Step::Redirecting);
-            let addresses = self.addresses_of(leader);
+            let addresses = view.addresses_of(leader, self.ports.local());
             if addresses.is_empty() {
                 return wait(200, "it does not know the address of the leader");
             }
@@ -262,7 +262,7 @@ impl Admissions {
         request: &JoinRequest,
         certificate: Option<&PeerCertificate>,
         view: &GroupView<L>,
-        peer_addresses: impl Fn(NodeId) -> Vec<String>,
+        address_of: impl Fn(NodeId) -> Option<String>,
     ) -> Result<Vec<MemberChange>, RequestFailure> {
         let JoinDecision::Admit { replaces } = self.check_request(request, certificate, view)?
         else {
@@ -295,7 +295,7 @@ impl Admissions {
             let found = if id == view.id {
                 Some(view.own_address.clone())
             } else {
-                peer_addresses(id).into_iter().next()
+                address_of(id)
             };
             if about.address.is_empty()
                 && let Some(address) = found

@@ -35,7 +35,8 @@ impl<P: Ports> Group<P> {
         };
 
         let mut addresses = vec![self.view.own_address.clone()];
-        addresses.extend(self.view.peers.keys().filter_map(|id| self.address_of(*id)));
+        let address_of = |id: &NodeId| self.view.address_of(*id, self.ports.local());
+        addresses.extend(self.view.peers.keys().filter_map(address_of));
         addresses.retain(|address| !address.is_empty());
         addresses.truncate(MAX_ADDRESSES);
 

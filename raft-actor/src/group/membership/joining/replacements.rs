@@ -23,7 +23,7 @@ impl<P: Ports> Group<P> {
                 .find(|(id, other)| !new.contains(**id) && is_same(other));
 
             if let Some((replaced, _)) = removed {
-                self.observer.metrics.node.members_replaced.increment(1);
+                self.metrics.node.members_replaced.increment(1);
                 tracing::warn!(
                     peer = %id,
                     "node {id} has replaced node {replaced}, because it started at {} with an empty data folder: if \

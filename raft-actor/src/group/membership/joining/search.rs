@@ -32,6 +32,7 @@ const MAX_SEARCHED_NODES: usize = 16;
 const OTHER_CLUSTER_CHECKS: u32 = 7;
 
 /// The state of the search for the current addresses of members that this node cannot reach.
+#[derive(Default)]
 pub(crate) struct MemberSearch {
     join_addresses: Vec<String>,
     /// The length of the list, which may or may not have this node's own address.
@@ -43,32 +44,17 @@ pub(crate) struct MemberSearch {
     in_other_cluster: BTreeMap<String, u32>,
     /// The number of these addresses in the last warning in the log.
     logged_count: usize,
-    /// Whether these addresses have been most of the list. This stays set until none of them answers, so that the restart
-    /// of one old node does not let this node serve.
-    has_found_majority: bool,
 }
 
 impl<P: Ports> Group<P> {
-    /// The addresses of a peer, beginning with the one at which it is connected.
-    pub(crate) fn addresses_of(&self, id: NodeId) -> Vec<String> {
-        self.view
-            .peer_addresses(id, self.ports.local().addresses(id))
-    }
-
-    pub(super) fn address_of(&self, id: NodeId) -> Option<String> {
-        self.addresses_of(id).into_iter().next()
-    }
-
     /// Answers a node of `cluster` that asks for the addresses of the members.
     pub(super) fn member_addresses(&self, cluster: ClusterId) -> InquiryAnswer {
         match self.view.cluster {
             Some(own_cluster) if own_cluster == cluster => {
-                let peers = self
-                    .view
-                    .peers
-                    .keys()
-                    .take(MAX_ADDRESSES)
-                    .filter_map(|id| Some((id.0, self.address_of(*id)?)));
+                let peers =
+                    self.view.peers.keys().take(MAX_ADDRESSES).filter_map(|id| {
+                        Some((id.0, self.view.address_of(*id, self.ports.local())?))
+                    });
                 let own = (self.view.id.0, self.view.own_address.clone());
                 InquiryAnswer::Nodes(peers.chain([own]).collect())
             }
@@ -77,20 +63,16 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    pub(crate) fn is_outnumbered(&self) -> bool {
-        self.search.is_outnumbered(&self.view)
-    }
-
     /// Lets an only member ask the listed nodes when it starts, so that it has their answers before it leads.
     pub(crate) fn search_if_only_member(&mut self) {
-        if is_only_member(&self.view) {
+        if self.view.is_only_member() {
             self.search_members();
         }
     }
 
     /// Asks other nodes for the members' addresses, if this node cannot reach all members.
     pub(super) fn search_members(&mut self) {
-        self.search.warn_of_other_cluster(&self.view);
+        self.search.warn_of_other_cluster(&mut self.view);
         if !matches!(self.view.life, Lifecycle::Running(_)) {
             return;
         }
@@ -102,12 +84,7 @@ impl<P: Ports> Group<P> {
             self.disconnect_from(id);
         }
 
-        let address_of = |id| {
-            self.view
-                .peer_addresses(id, self.ports.local().addresses(id))
-                .into_iter()
-                .next()
-        };
+        let address_of = |id| self.view.address_of(id, self.ports.local());
         for address in self.search.addresses_to_ask(&self.view, address_of) {
             self.ports.start(Task::FindNodes { address, cluster });
         }
@@ -146,16 +123,12 @@ impl MemberSearch {
         Self {
             join_addresses,
             listed_count: config.join_addresses.len().min(MAX_ADDRESSES),
-            last_search: None,
-            dialled_nodes: Vec::new(),
-            in_other_cluster: BTreeMap::new(),
-            logged_count: 0,
-            has_found_majority: false,
+            ..Self::default()
         }
     }
 
     /// Records that the node at `address` has answered that it belongs to another cluster.
-    pub(crate) fn on_other_cluster(&mut self, address: String) {
+    pub(crate) fn on_other_cluster<L>(&mut self, address: String, view: &mut GroupView<L>) {
         if self.join_addresses.contains(&address) {
             self.in_other_cluster.insert(address, 0);
         }
@@ -163,7 +136,7 @@ impl MemberSearch {
         // One node is not enough: the single address at which this node once joined may have been reused.
         let count = self.in_other_cluster.len();
         if count > 1 && 2 * count > self.listed_count {
-            self.has_found_majority = true;
+            view.known_members.has_found_other_cluster = true;
         }
     }
 
@@ -172,20 +145,15 @@ impl MemberSearch {
         (nodes > 0).then_some(HealthWarning::OtherCluster { nodes })
     }
 
-    /// Whether this node is the only member, and most of the listed nodes belong to another cluster.
-    fn is_outnumbered<L>(&self, view: &GroupView<L>) -> bool {
-        self.has_found_majority && is_only_member(view)
-    }
-
     /// Forgets old answers, and logs the addresses of another cluster when their number has changed.
-    fn warn_of_other_cluster<L>(&mut self, view: &GroupView<L>) {
+    fn warn_of_other_cluster<L>(&mut self, view: &mut GroupView<L>) {
         let addresses = &mut self.in_other_cluster;
         for checks in addresses.values_mut() {
             *checks += 1;
         }
         addresses.retain(|_, checks| *checks <= OTHER_CLUSTER_CHECKS);
         if addresses.is_empty() {
-            self.has_found_majority = false;
+            view.known_members.has_found_other_cluster = false;
         }
 
         let has_changed = addresses.len() != self.logged_count;
@@ -195,7 +163,7 @@ impl MemberSearch {
         }
 
         let addresses = addresses.keys().cloned().collect::<Vec<_>>().join(", ");
-        if self.is_outnumbered(view) {
+        if view.is_outnumbered() {
             tracing::error!(
                 "this node is not ready, because the listed nodes {addresses} belong to another cluster. It refuses writes \
                  and linearizable reads. If those nodes have the data that you need, stop this node, empty its data \
@@ -244,7 +212,7 @@ impl MemberSearch {
 
         // Wait one interval before searching, because an election usually ends sooner. An only member asks at once.
         let now = view.now.instant;
-        let asks_at_once = self.last_search.is_none() && is_only_member(view);
+        let asks_at_once = self.last_search.is_none() && view.is_only_member();
         let last_search = self.last_search.get_or_insert(now);
         if now - *last_search < SEARCH_INTERVAL && !asks_at_once {
             return Vec::new();
@@ -285,30 +253,25 @@ impl MemberSearch {
     }
 }
 
-fn is_only_member<L>(view: &GroupView<L>) -> bool {
-    let members = view.raft().map(|raft| raft.configuration().members());
-    members == Some([view.id].into())
-}
-
 /// Whether this node leads, or is connected to its leader.
 fn reaches_leader<L>(view: &GroupView<L>) -> bool {
-    let is_connected = |id| view.peers.get(&id).is_some_and(|peer| peer.connected);
-    let leader = view.raft().and_then(|raft| raft.leader());
-    leader.is_some_and(|id| id == view.id || is_connected(id))
+    view.leader()
+        .is_some_and(|id| id == view.id || view.is_connected(id))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::group::view::tests::{View, follower_view};
 
     /// Returns the search of node `a`, after the nodes in `answers` have said that they belong to another cluster.
-    fn search_after(list: &str, answers: &str) -> MemberSearch {
+    fn search_after(list: &str, answers: &str, view: &mut View) -> MemberSearch {
         let mut config = Config::at("a");
         config.join_addresses = list.chars().map(String::from).collect();
 
         let mut search = MemberSearch::new(&config);
         for address in answers.chars() {
-            search.on_other_cluster(address.into());
+            search.on_other_cluster(address.into(), view);
         }
         search
     }
@@ -322,9 +285,10 @@ mod tests {
             ("abcd", "bc", false),
             ("b", "b", false),
         ] {
+            let mut view = follower_view(NodeId(1));
+            search_after(list, answers, &mut view);
             assert_eq!(
-                search_after(list, answers).has_found_majority,
-                expected,
+                view.known_members.has_found_other_cluster, expected,
                 "{answers} of {list}"
             );
         }
@@ -332,19 +296,19 @@ mod tests {
 
     #[test]
     fn the_majority_counts_until_its_last_node_is_silent_even_after_a_pause() {
-        let [mut view, ..] = crate::group::view::tests::cluster_views();
-        let mut search = search_after("abc", "bc");
+        let mut view = follower_view(NodeId(1));
+        let mut search = search_after("abc", "bc", &mut view);
 
         for _ in 0..2 * OTHER_CLUSTER_CHECKS {
             view.now.instant += Duration::from_secs(60);
-            search.warn_of_other_cluster(&view);
-            assert!(search.has_found_majority);
-            search.on_other_cluster("c".to_owned());
+            search.warn_of_other_cluster(&mut view);
+            assert!(view.known_members.has_found_other_cluster);
+            search.on_other_cluster("c".to_owned(), &mut view);
         }
 
         for _ in 0..=OTHER_CLUSTER_CHECKS {
-            search.warn_of_other_cluster(&view);
+            search.warn_of_other_cluster(&mut view);
         }
-        assert!(!search.has_found_majority);
+        assert!(!view.known_members.has_found_other_cluster);
     }
 }

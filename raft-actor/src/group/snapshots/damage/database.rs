@@ -26,11 +26,6 @@ pub(crate) struct DatabaseDamage {
 }
 
 impl<P: Ports> Group<P> {
-    /// Whether the database is known to be damaged in any way.
-    pub(crate) fn is_database_damaged(&self) -> bool {
-        self.view.integrity.damage().is_some()
-    }
-
     /// Whether the log must keep its entries, because a rebuild of the database may need them.
     pub(crate) fn has_damage_beyond_an_index(&self) -> bool {
         let damage = self.view.integrity.damage();
@@ -40,7 +35,7 @@ impl<P: Ports> Group<P> {
     /// Handles damage that the applier has reported.
     pub(crate) fn on_database_damaged(&mut self, damage: Damage) {
         // A wrong index can look like a malformed page to a query, so the result of a whole check is more exact.
-        if !self.is_database_damaged() || damage == Damage::File {
+        if !self.view.integrity.has_damaged_database() || damage == Damage::File {
             self.set_database_damage(Some(damage));
         }
     }
@@ -52,7 +47,8 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    pub(crate) fn on_database_restored(&mut self) {
+    pub(crate) fn on_snapshot_restored(&mut self, bytes: u64) {
+        self.snapshots.snapshot_bytes = bytes;
         self.record_database_damage(None);
         self.snapshots.forget_failures_from_damage();
         self.healing.database = DatabaseDamage {
@@ -63,7 +59,7 @@ impl<P: Ports> Group<P> {
 
     fn set_database_damage(&mut self, damage: Option<Damage>) {
         match (self.view.integrity.damage(), damage) {
-            (None, Some(_)) => self.observer.metrics.node.damage_found.increment(1),
+            (None, Some(_)) => self.metrics.node.damage_found.increment(1),
             (Some(_), None) => tracing::info!("the database has passed its checks again"),
             _ => {}
         }
@@ -95,29 +91,23 @@ impl<P: Ports> Group<P> {
 
     /// Whether an intact snapshot, or a log that begins at entry 1, still has the state.
     pub(crate) fn can_rebuild_database(&self) -> bool {
-        let log_start = self.view.raft().map(|raft| raft.status().log_start.index);
         !self.healing.is_damaged()
             && self.healing.database.in_snapshot != Some(self.snapshots.snapshot_index)
-            && (self.snapshots.has_full_snapshot() || log_start == Some(LogIndex::ZERO))
+            && (self.snapshots.has_full_snapshot() || self.view.log_start() == LogIndex::ZERO)
     }
 
     /// Returns the worst damage that a snapshot for a follower or a backup may contain now.
     pub(crate) fn tolerated_damage(&self) -> Option<Damage> {
         let view = &self.view;
-        let raft = view.raft()?;
-        let log_start = raft.status().log_start.index;
+        view.raft()?;
 
         let mut is_any_unknown = false;
-        for id in &raft.configuration().voters {
-            if *id == view.id {
-                continue;
-            }
-
-            match view.peers.get(id).and_then(|peer| peer.report()) {
-                Some(report) if view.has_reported(*id) => {
+        for id in view.other_voters() {
+            match view.report_of(id) {
+                Some(report) if view.has_reported(id) => {
                     // A voter that needs a snapshot itself cannot provide one. Right after a compaction, the last report
                     // of a voter that keeps up can also be from before the start of the log.
-                    let keeps_up = report.applied >= log_start || view.can_serve(*id);
+                    let keeps_up = report.applied >= view.log_start() || view.can_serve(id);
                     if !report.is_damaged && keeps_up {
                         return None;
                     }

@@ -41,7 +41,7 @@ const FOLLOWER_WAIT_TIME: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(crate) struct Healing {
     pub(crate) has_machine: bool,
-    pub(crate) database: crate::group::snapshots::damage::database::DatabaseDamage,
+    pub(crate) database: database::DatabaseDamage,
     pub(crate) log_through: Option<LogIndex>,
     pub(crate) snapshot: Option<LogIndex>,
     /// The substitute for the damaged snapshot, once it is written.
@@ -55,7 +55,6 @@ pub(crate) struct Healing {
     /// The reads that Raft waits for, and when they are repeated.
     pub(crate) failed_reads: Vec<(Option<RequestId>, ReadEntries)>,
     pub(crate) retry_at: Option<Instant>,
-    pub(crate) next_handover_at: Option<Instant>,
     pub(crate) warning: Option<HealthWarning>,
     /// When and where the background check continues. `None` while the check is reading, or if it is turned off.
     pub(crate) next_check: Option<(Instant, Option<CheckPosition>)>,
@@ -68,6 +67,23 @@ impl Healing {
             has_machine,
             ..Self::default()
         }
+    }
+
+    pub(crate) fn warning(&self) -> Option<HealthWarning> {
+        self.warning
+    }
+
+    /// When the background check last finished a pass.
+    pub(crate) fn checked_at(&self) -> Option<Instant> {
+        self.checked_at
+    }
+
+    pub(crate) fn has_damaged_log(&self) -> bool {
+        self.log_through.is_some()
+    }
+
+    pub(crate) fn is_retry_due(&self, now: Instant) -> bool {
+        self.retry_at.is_some_and(|at| at <= now)
     }
 
     pub(crate) fn is_damaged(&self) -> bool {
@@ -145,6 +161,6 @@ impl Healing {
 impl<P: Ports> Group<P> {
     /// Whether the log, the snapshot or the database is known to be damaged.
     pub(crate) fn is_damaged(&self) -> bool {
-        self.healing.is_damaged() || self.is_database_damaged()
+        self.healing.is_damaged() || self.view.integrity.has_damaged_database()
     }
 }

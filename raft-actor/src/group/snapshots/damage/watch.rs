@@ -8,12 +8,9 @@ use raft_storage::StorageError;
 
 use super::FOLLOWER_WAIT_TIME;
 use crate::group::Group;
-use crate::group::leadership::successor::Reason;
 use crate::group::view::ports::{CheckPosition, Ports, Task};
 use crate::monitoring::HealthWarning;
 
-/// The minimum time between two transfers of the leadership. The other nodes may be damaged too.
-const HANDOVER_INTERVAL: Duration = Duration::from_secs(10);
 /// After this time without a new snapshot, the node no longer claims that it is healing.
 const STALL_TIME: Duration = Duration::from_secs(10);
 /// Before each pass, the background check pauses for the time that reading this many bytes would take.
@@ -50,14 +47,14 @@ impl<P: Ports> Group<P> {
         if known.is_none_or(|known| known < index) {
             *known = Some(index);
             healing.found_at = Some(self.view.now.instant);
-            self.observer.metrics.node.damage_found.increment(1);
+            self.metrics.node.damage_found.increment(1);
             tracing::error!("found damage, so check this disk: {error}");
         }
         healing.clean_passes = 0;
     }
 
-    /// Continues the check, repeats failed reads, and updates the warning. Called on every tick.
-    pub(crate) fn watch_damage(&mut self) {
+    /// Continues the background check. Called on every tick.
+    pub(crate) fn continue_check(&mut self) {
         let now = self.view.now.instant;
         let healing = &mut self.healing;
         let Some(raft) = self.view.life.running() else {
@@ -77,16 +74,18 @@ impl<P: Ports> Group<P> {
         if let Some(through) = healing.log_through {
             healing.log_through = Some(through.min(raft.last().index));
         }
-        if healing.retry_at.is_some_and(|at| at <= now) {
-            healing.retry_at = None;
-            self.retry_failed_reads();
+    }
+
+    /// Called on every tick.
+    pub(crate) fn update_damage_warning(&mut self) {
+        if self.view.life.running().is_none() {
+            return;
         }
 
         let warning = self.is_damaged().then(|| self.damage_warning());
         if self.healing.warning != warning {
             self.healing.warning = warning;
-            self.observer
-                .metrics
+            self.metrics
                 .node
                 .damaged
                 .set_count(warning.is_some().into());
@@ -98,16 +97,11 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Repeats the reads that Raft waits for. If a follower needs damaged entries, lets another node lead, or else
-    /// serves the follower with a snapshot.
-    fn retry_failed_reads(&mut self) {
+    /// Repeats the reads that Raft waits for. If a follower needs damaged entries, and this node does not hand over the
+    /// leadership, serves that follower with a snapshot.
+    pub(crate) fn retry_failed_reads(&mut self, hands_over: bool) {
         let now = self.view.now.instant;
-        let hands_over = self.healing.log_through.is_some()
-            && self.healing.next_handover_at.is_none_or(|at| at <= now)
-            && self.hand_over(Reason::DamagedEntries);
-        if hands_over {
-            self.healing.next_handover_at = Some(now + HANDOVER_INTERVAL);
-        }
+        self.healing.retry_at = None;
 
         let needs_snapshot = !hands_over && self.healing.compaction_target().is_some();
         for (request, read) in std::mem::take(&mut self.healing.failed_reads) {
@@ -139,17 +133,18 @@ impl<P: Ports> Group<P> {
         let expects_snapshot = is_applied
             || healing.found_at.is_some_and(|at| now < at + STALL_TIME)
             || self.snapshots.has_pending_write();
-        let is_in_database = self.is_database_damaged();
+        let is_in_database = self.view.integrity.has_damaged_database();
         let can_heal = !is_in_database
             && (healing.has_machine || healing.log_through.is_none())
             && expects_snapshot
             && self.snapshots.warning(now).is_none();
 
         let is_intact = |id| {
-            let report = view.peers.get(&id).and_then(|peer| peer.report());
-            view.has_reported(id) && view.can_serve(id) && report.is_some_and(|it| !it.is_damaged)
+            view.has_reported(id)
+                && view.can_serve(id)
+                && view.peer_reports(id, |it| !it.is_damaged)
         };
-        let voters = view.raft().map(|raft| &raft.configuration().voters);
+        let voters = view.configuration().map(|it| &it.voters);
         let can_be_replaced = voters.is_some_and(|all| {
             all.iter().filter(|id| is_intact(**id)).count() >= majority(all.len())
         });
@@ -181,7 +176,7 @@ impl<P: Ports> Group<P> {
     }
 
     pub(crate) fn on_checked(&mut self, bytes: u64, next: Option<CheckPosition>) {
-        self.observer.metrics.node.checked_bytes.increment(bytes);
+        self.metrics.node.checked_bytes.increment(bytes);
         self.schedule_check(bytes, next);
 
         let healing = &mut self.healing;

@@ -28,8 +28,8 @@ fn node(config: Config, is_on_disk: bool, room_mib: u64) -> Node {
     let now = group.view.now.instant;
     group.snapshots =
         super::super::SnapshotSchedule::new(id, &config.snapshots, None, Default::default(), now);
-    group.snapshots.is_on_disk = is_on_disk;
-    group.view.space = Arc::new(SpaceMonitor::with_log_room(room_mib * MIB));
+    group.view.is_on_disk = is_on_disk;
+    group.space = Arc::new(SpaceMonitor::with_log_room(room_mib * MIB));
     group.view.core_config.compaction_margin_entries = config.snapshots.margin_entries;
     group.view.config = config;
     node

@@ -35,8 +35,6 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(crate) struct PaceControl {
     last_request_at: Option<Instant>,
-    /// The end of the log when this node, as the leader, last received commands.
-    last_command: LogIndex,
     /// What this node had applied at the last tick.
     applied: LogIndex,
     updated_at: Option<Instant>,
@@ -44,13 +42,6 @@ pub(crate) struct PaceControl {
 }
 
 impl<P: Ports> Group<P> {
-    /// Records that this node, as the leader, has received commands.
-    pub(crate) fn record_client_commands(&mut self) {
-        if let Some(raft) = self.view.raft() {
-            self.pace.last_command = raft.last().index;
-        }
-    }
-
     /// Whether this node has worked for a client recently.
     pub(crate) fn has_clients(&self) -> bool {
         let last_request_at = self.pace.last_request_at;
@@ -61,7 +52,7 @@ impl<P: Ports> Group<P> {
     pub(crate) fn update_pace(&mut self) {
         let now = self.view.now.instant;
         let applied = self.view.serving.progress.index;
-        let has_applied_commands = self.pace.applied < applied.min(self.pace.last_command);
+        let has_applied_commands = self.pace.applied < applied.min(self.view.last_client_command);
         self.pace.applied = applied;
 
         let has_served_reads = self.memory.take_client_reads() && self.view.can_serve(self.view.id);
@@ -91,10 +82,9 @@ impl<P: Ports> Group<P> {
     }
 
     fn peers_have_clients(&self) -> bool {
-        self.view.peers.iter().any(|(id, peer)| {
-            let has_clients = peer.report().is_some_and(|report| !report.is_idle);
-            has_clients && self.view.has_reported(*id)
-        })
+        let view = &self.view;
+        let has_clients = |id| view.has_reported(id) && view.peer_reports(id, |it| !it.is_idle);
+        view.peers.keys().copied().any(has_clients)
     }
 
     /// Updates the limit of the links, and measures the round trips more often during a transfer.

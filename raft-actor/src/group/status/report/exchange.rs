@@ -14,14 +14,11 @@ use raft_net::Frame;
 use crate::ClusterReport;
 use crate::errors::NodeEnded;
 use crate::group::Group;
-use crate::group::snapshots::progress::SnapshotProgress;
-use crate::group::view::history::History;
 use crate::group::view::messages::status_report::StatusReport;
 use crate::group::view::messages::summary::{self, Summary};
 use crate::group::view::peer::Peer;
 use crate::group::view::ports::{Ports, Task};
 use crate::group::view::replication::Replication;
-use crate::message::labels::Labels;
 use crate::message::reply::Reply;
 use crate::message::report::NodeResources;
 use crate::messages::GetReport;
@@ -45,16 +42,12 @@ pub(crate) struct ReportCaller {
 /// The state that a node keeps for reports.
 #[derive(Default)]
 pub(crate) struct Reporter {
-    /// This node's labels, or `None` if it has never had any.
-    pub(crate) labels: Option<Labels>,
-    pub(crate) history: History,
-    pub(crate) snapshot_progress: SnapshotProgress,
     pub(crate) disk_sync: RecentMean,
     /// The last measurement, and when it ended.
     pub(crate) resources: Option<(Instant, NodeResources)>,
     /// When the running measurement began.
     measuring_since: Option<Instant>,
-    /// When the peers were last asked, unless an event has made their answers outdated.
+    /// When the peers were last asked.
     pub(crate) last_round: Option<Instant>,
     /// The callers, each with its request and the time of the request.
     waiting: Vec<(GetReport, Instant, ReportCaller)>,
@@ -72,23 +65,6 @@ impl<L: Link> Peer<L> {
     }
 }
 
-impl Reporter {
-    pub(crate) fn new(snapshot_progress: SnapshotProgress, labels: &Labels) -> Self {
-        Self {
-            labels: (!labels.is_empty()).then(|| labels.clone()),
-            snapshot_progress,
-            ..Self::default()
-        }
-    }
-
-    /// Returns how much of a snapshot this node has received, or 0 without a transfer.
-    pub(crate) fn received_snapshot_bytes(&self) -> u64 {
-        self.snapshot_progress
-            .bytes()
-            .map_or(0, |(received, _)| received)
-    }
-}
-
 impl<P: Ports> Group<P> {
     /// Handles a request of the application.
     pub(crate) fn start_report(&mut self, request: GetReport, caller: ReportCaller) {
@@ -100,32 +76,23 @@ impl<P: Ports> Group<P> {
         if reporter.measuring_since.is_none() && !measured_at.is_some_and(is_recent) {
             reporter.measuring_since = Some(now);
             let snapshot = self.view.raft().and_then(|raft| raft.snapshot());
-            let log_start = self.view.raft().map(|raft| raft.status().log_start.index);
             self.ports.start(Task::MeasureResources {
                 folder: self.view.config.data_folder().map(Into::into),
                 snapshot: snapshot.map(|snapshot| snapshot.last),
-                first: log_start.unwrap_or_default().next(),
+                first: self.view.log_start().next(),
                 log_time_ms: self.view.log_clock.read(now).ms,
             });
         }
 
         reporter.waiting.push((request, now, caller));
-        if request.asks_peers && !reporter.last_round.is_some_and(is_recent) {
+        let is_outdated = self.history.has_news || !reporter.last_round.is_some_and(is_recent);
+        if request.asks_peers && is_outdated {
+            self.history.has_news = false;
             reporter.last_round = Some(now);
             self.ask_peers();
         }
 
         self.finish_reports();
-    }
-
-    /// Records the number of starts in a peer's handshake. The time before a restart is no lack of progress.
-    pub(crate) fn record_start(&mut self, id: NodeId, starts: u64) {
-        if let Some(Peer { record, .. }) = self.view.peers.get_mut(&id)
-            && record.starts != starts
-        {
-            record.starts = starts;
-            record.replication = None;
-        }
     }
 
     /// Records that a peer has sent a progress report.
@@ -140,8 +107,7 @@ impl<P: Ports> Group<P> {
 
     fn ask_peers(&mut self) {
         for id in self.view.peers.keys().copied().collect::<Vec<_>>() {
-            let request = Ok(Bytes::from_static(&summary::TAG));
-            if self.send_encoded(id, |data| Frame::Manage { request: 0, data }, request)
+            if self.send_tagged(id, Ok(Bytes::from_static(&summary::TAG)))
                 && let Some(peer) = self.view.peers.get_mut(&id)
             {
                 peer.record.asked_at.get_or_insert(self.view.now.instant);
@@ -165,7 +131,7 @@ impl<P: Ports> Group<P> {
                 for event in std::mem::take(&mut summary.events) {
                     if (summary.starts, event.sequence) > record.last_event {
                         record.last_event = (summary.starts, event.sequence);
-                        self.reporter.history.copy(from, event, now);
+                        self.history.copy(from, event, now);
                     }
                 }
                 record.answer = Some((now, summary));
@@ -176,7 +142,10 @@ impl<P: Ports> Group<P> {
     }
 
     pub(crate) fn on_resources_measured(&mut self, mut resources: NodeResources) {
-        resources.checked_ago = self.healing.checked_at.map(|at| self.view.now.instant - at);
+        resources.checked_ago = self
+            .healing
+            .checked_at()
+            .map(|at| self.view.now.instant - at);
         resources.is_checkpoint = self.snapshots.has_checkpoint();
         self.reporter.measuring_since = None;
         self.reporter.resources = Some((self.view.now.instant, resources));

@@ -62,6 +62,7 @@ impl<P: Ports> Group<P> {
             count_healthy_voters(&status.configuration, tolerance.voters, &unhealthy);
 
         let resources = self.resources_with_warnings();
+        let (comparison, comparison_age) = self.comparer.last(now);
         let name = &self.view.config.cluster_name;
         ClusterReport {
             time,
@@ -74,9 +75,9 @@ impl<P: Ports> Group<P> {
             needed_voters: majority(tolerance.voters),
             tolerance,
             members,
-            comparison: self.comparer.last.clone(),
-            comparison_age: self.comparer.last_at.map(|at| now - at),
-            history: self.reporter.history.events(now, time),
+            comparison: comparison.cloned(),
+            comparison_age,
+            history: self.history.events(now, time),
             status,
         }
     }
@@ -149,14 +150,14 @@ impl<P: Ports> Group<P> {
         // Between nodes, these reasons travel as `Behind`, which every release can decode.
         let unhealthy = view.unhealthy.map(|reason| match reason {
             reason if reason.missing_entries().is_none() => reason,
-            _ if self.is_outvoted_or_halted(id) => UnhealthyReason::Outvoted,
+            _ if self.view.is_outvoted_or_halted(id) => UnhealthyReason::Outvoted,
             _ if is_too_old => UnhealthyReason::ProgramTooOld,
-            _ if self.is_in_minority(id) => UnhealthyReason::Outvoted,
+            _ if self.view.is_in_minority(id) => UnhealthyReason::Outvoted,
             reason => reason,
         });
 
         // An outnumbered node is the only member, so no other node reports on it. As in its condition, this comes first.
-        let is_outnumbered = id == status.id && self.is_outnumbered();
+        let is_outnumbered = id == status.id && self.view.is_outnumbered();
         let unhealthy = if is_outnumbered {
             Some(UnhealthyReason::Outnumbered)
         } else {
@@ -178,15 +179,15 @@ impl<P: Ports> Group<P> {
             priority: member.priority,
             unhealthy,
             is_damaged,
-            has_damaged_database: self.has_damaged_database(id),
-            is_outvoted: self.is_outvoted_or_halted(id),
-            is_in_minority: self.is_in_minority(id),
+            has_damaged_database: self.view.has_damaged_database(id),
+            is_outvoted: self.view.is_outvoted_or_halted(id),
+            is_in_minority: self.view.is_in_minority(id),
             is_outnumbered,
             is_too_old,
             missing_variants: self.view.missing_variants(id),
             waits_at_removed_variant: status
                 .leader
-                .is_some_and(|leader| self.waits_at_removed_variant(id, leader)),
+                .is_some_and(|leader| self.view.waits_at_removed_variant(id, leader)),
             unreachable_for: view.unreachable_for,
             lag: view.lag,
             round_trip: view.round_trip,

@@ -9,7 +9,7 @@ use crate::group::view::messages::clean_text;
 use crate::group::view::messages::summary::{MemberView, Summary};
 use crate::group::view::ports::Ports;
 use crate::members::{MemberRole, MemberStatus};
-use crate::message::labels::is_valid_url;
+use crate::message::labels::{URL, is_valid_url};
 use crate::monitoring::{MemberWarning, UnhealthyReason};
 
 impl<P: Ports> Group<P> {
@@ -19,24 +19,21 @@ impl<P: Ports> Group<P> {
 
         let view = &self.view;
         let reporter = &mut self.reporter;
-        let metrics = &self.observer.metrics;
-        let url = reporter
-            .labels
-            .as_ref()
-            .and_then(|it| it.get(crate::message::labels::URL));
-        let space = self.view.space.status(self.ports.applied().index);
+        let metrics = &self.metrics;
+        let url = view.labels.as_ref().and_then(|it| it.get(URL));
+        let space = self.space.status(self.ports.applied().index);
 
         Summary {
             url: url.filter(|url| is_valid_url(url)).cloned(),
             starts: view.core_config.start,
-            term: view.raft().map(Raft::term).unwrap_or_default(),
+            term: view.term(),
             commit: view.raft().map(Raft::commit).unwrap_or_default(),
             applied: self.ports.applied().index,
             serves: view.can_serve(view.id),
             disk_sync: reporter.disk_sync.update(&metrics.node.write_duration),
-            snapshot_progress: reporter.snapshot_progress.bytes(),
+            snapshot_progress: self.snapshot_progress.bytes(),
             latency_counts: metrics.proposal_duration.counts(),
-            events: reporter.history.shared(view.id, view.now.instant),
+            events: self.history.shared(view.id, view.now.instant),
             members: self.view_as_leader().unwrap_or_default(),
             missing_disk_bytes: space.and_then(|(space, _)| space.missing_bytes()),
             secret_fingerprints: self.ports.local().secret_fingerprints(),

@@ -89,11 +89,23 @@ async fn only_one_report_waits_for_a_silent_peer() {
 async fn the_time_without_progress_survives_a_new_connection_but_not_a_restart_of_the_peer() {
     let mut node = node_with_an_offline_peer();
     let group = node.group();
-    group.record_start(ONLINE, 1);
+    group
+        .view
+        .peers
+        .get_mut(&ONLINE)
+        .unwrap()
+        .record
+        .record_start(1);
     group.record_progress(ONLINE, &StatusReport::default());
 
     for (starts, is_kept) in [(1, true), (2, false)] {
-        group.record_start(ONLINE, starts);
+        group
+            .view
+            .peers
+            .get_mut(&ONLINE)
+            .unwrap()
+            .record
+            .record_start(starts);
         assert_eq!(
             group.view.peers[&ONLINE].record.replication.is_some(),
             is_kept

@@ -6,7 +6,7 @@ use raft_core::{Incarnation, NodeId};
 use raft_net::{DialError, DisconnectReason, InquiryError};
 
 use crate::MembershipError;
-use crate::group::commands::proposals::queue::MAX_TIMEOUT;
+use crate::config::MAX_TIMEOUT;
 use crate::message::reply::Reply;
 
 /// A node that was invited, and the caller that waits until it is a member.

@@ -1,4 +1,7 @@
-//! The messages that nodes exchange apart from the protocol.
+//! The messages that nodes exchange apart from those of the protocol.
+//!
+//! Between peers, they share the frames `Manage` and `Managed`. Their data begins with a tag: a version and a kind. Tags are
+//! never reused. Only a request to the leader has a request number other than 0.
 
 pub(crate) mod inquiry;
 pub(crate) mod intent;
@@ -23,8 +26,6 @@ pub(crate) const COMPARISON_TAG: [u8; 2] = [1, 17];
 pub(crate) const DIGEST_WITHOUT_VOTE_TAG: [u8; 2] = [1, 18];
 pub(crate) const FORMATION_TAG: [u8; 2] = [1, 19];
 
-/// The request number for requests that need no answer. No other request uses this number.
-const NO_ANSWER_REQUEST_NUMBER: u64 = 0;
 /// The maximum length of the text that describes a problem with a peer, in bytes.
 pub(crate) const MAX_REASON_BYTES: usize = 200;
 
@@ -52,28 +53,21 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    pub(crate) fn send_without_answer(
-        &mut self,
-        to: NodeId,
-        data: Result<bytes::Bytes, crate::errors::CodecError>,
-    ) {
-        let frame = |data| Frame::Manage {
-            request: NO_ANSWER_REQUEST_NUMBER,
-            data,
-        };
-        self.send_encoded(to, frame, data);
+    /// Sends data that begins with its tag. Returns `false` if this is not possible at the moment.
+    pub(crate) fn send_tagged(&mut self, to: NodeId, data: Result<Bytes, CodecError>) -> bool {
+        self.send_encoded(to, |data| Frame::Manage { request: 0, data }, data)
+    }
+
+    pub(crate) fn send_to_all(&mut self, data: &Result<Bytes, CodecError>) {
+        for id in self.view.peers.keys().copied().collect::<Vec<_>>() {
+            self.send_tagged(id, data.clone());
+        }
     }
 }
 
 /// The longest prefix of `text` that fits into [`MAX_REASON_BYTES`].
 pub(crate) fn truncate_reason(text: &str) -> &str {
-    let end = text
-        .char_indices()
-        .map(|(at, char)| at + char.len_utf8())
-        .take_while(|end| *end <= MAX_REASON_BYTES)
-        .last()
-        .unwrap_or(0);
-    &text[..end]
+    &text[..text.floor_char_boundary(MAX_REASON_BYTES)]
 }
 
 /// Shortens a text, and replaces its control characters.

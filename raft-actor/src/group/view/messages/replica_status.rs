@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::errors::CodecError;
 use crate::group::Group;
+use crate::group::view::GroupView;
 use crate::group::view::ports::Ports;
 use crate::machine::fingerprint::Parts;
 
@@ -75,49 +76,52 @@ impl<P: Ports> Group<P> {
         let integrity = &mut self.view.integrity;
         integrity.set_halted(applied.is_halted);
 
-        let own = &mut self.comparer.own;
+        let own = &mut self.view.replica_status;
         own.is_halted = integrity.is_halted();
         own.is_outvoted_or_halted = integrity.is_outvoted_or_halted();
         own.is_rebuilding = integrity.is_rebuilding();
         own.is_in_minority = integrity.is_in_minority();
-        own.is_damaged = integrity.damage().is_some();
+        own.is_damaged = integrity.has_damaged_database();
         own.wants_conversion = self.memory.wants_conversion() && !own.is_damaged;
-        own.waits_at_variant = applied.waits_at_variant && self.snapshots.is_on_disk;
+        own.waits_at_variant = applied.waits_at_variant && self.view.is_on_disk;
 
-        let count = own.is_outvoted_or_halted.into();
-        self.comparer.outvoted_gauge.set_count(count);
+        self.metrics
+            .node
+            .outvoted
+            .set(own.is_outvoted_or_halted.into());
     }
+}
 
-    pub(crate) fn replica_status(&self, id: NodeId) -> Option<&ReplicaStatus> {
-        match self.view.peers.get(&id) {
+impl<L> GroupView<L> {
+    pub(crate) fn status_of(&self, id: NodeId) -> Option<&ReplicaStatus> {
+        match self.peers.get(&id) {
             Some(peer) => peer.record.replica.as_ref(),
-            None if id == self.view.id => Some(&self.comparer.own),
+            None if id == self.id => Some(&self.replica_status),
             None => None,
         }
     }
 
     /// Returns the statuses of this node, and of the members that are running.
     pub(crate) fn live_statuses(&self) -> impl Iterator<Item = (NodeId, &ReplicaStatus)> {
-        self.view
-            .peers
+        self.peers
             .iter()
-            .filter(|(id, peer)| !peer.is_provisional && self.view.has_reported(**id))
+            .filter(|(id, peer)| !peer.is_provisional && self.has_reported(**id))
             .map(|(id, _)| *id)
-            .chain([self.view.id])
-            .filter_map(|id| Some((id, self.replica_status(id)?)))
+            .chain([self.id])
+            .filter_map(|id| Some((id, self.status_of(id)?)))
     }
 
     pub(crate) fn is_outvoted_or_halted(&self, id: NodeId) -> bool {
-        self.replica_status(id)
+        self.status_of(id)
             .is_some_and(|it| it.is_outvoted_or_halted)
     }
 
     /// Whether member `id` waits at a variant, although it has the same program as member `other`, which does not wait.
     pub(crate) fn waits_at_removed_variant(&self, id: NodeId, other: NodeId) -> bool {
-        let waits = |id| self.replica_status(id).map(|it| it.waits_at_variant);
-        let abilities = |id| match self.view.peers.get(&id) {
+        let waits = |id| self.status_of(id).map(|it| it.waits_at_variant);
+        let abilities = |id| match self.peers.get(&id) {
             Some(peer) => peer.abilities,
-            None => self.view.abilities(),
+            None => self.abilities(),
         };
 
         waits(id) == Some(true)
@@ -126,16 +130,16 @@ impl<P: Ports> Group<P> {
     }
 
     pub(crate) fn has_damaged_database(&self, id: NodeId) -> bool {
-        self.replica_status(id).is_some_and(|it| it.is_damaged)
+        self.status_of(id).is_some_and(|it| it.is_damaged)
     }
 
     pub(crate) fn is_in_minority(&self, id: NodeId) -> bool {
-        self.replica_status(id).is_some_and(|it| it.is_in_minority)
+        self.status_of(id).is_some_and(|it| it.is_in_minority)
     }
 
     /// Returns `None` if the member has not sent its status yet.
     pub(crate) fn wants_conversion(&self, id: NodeId) -> Option<bool> {
-        self.replica_status(id).map(|it| it.wants_conversion)
+        self.status_of(id).map(|it| it.wants_conversion)
     }
 }
 

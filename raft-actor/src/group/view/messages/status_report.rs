@@ -49,7 +49,7 @@ pub(crate) struct StatusReport {
     /// The sender's system clock, in milliseconds since 1970.
     #[serde(skip)]
     pub(crate) unix_time_ms: u64,
-    /// Whether the sender knows that its clock is [wrong](wrong_clock).
+    /// Whether the sender knows that its clock is [wrong](crate::group::leadership::wrong_clock).
     #[serde(skip)]
     pub(crate) has_wrong_clock: bool,
     /// Whether the sender has automatic upgrades off, and no operator has allowed the switch.

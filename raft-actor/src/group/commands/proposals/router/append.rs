@@ -32,7 +32,7 @@ impl<P: Ports> Group<P> {
 
         let library = self.encoding_version();
         self.router.assign_ids(&mut gathered, library, now);
-        if self.is_outnumbered() {
+        if self.view.is_outnumbered() {
             for proposal in gathered {
                 self.router.wait_for_leader(proposal);
             }
@@ -94,7 +94,7 @@ impl<P: Ports> Group<P> {
             let commands = encode_proposals(proposals.iter_mut(), [self.log_time_ms(); 2]);
             self.append_requests(commands)
         };
-        self.record_client_commands();
+        self.view.last_client_command = self.view.last_entry().index;
 
         match proposed {
             Some(Proposed::Appended {

@@ -1,9 +1,7 @@
 //! Forwards proposals to the leader, and sends the leader's answers back.
 
-use raft_core::Raft;
-
 use super::*;
-use crate::group::commands::proposals::queue::MAX_TIMEOUT;
+use crate::config::MAX_TIMEOUT;
 use crate::shared::link::Urgency;
 use crate::shared::proposal::{VariantCheck, Waiter};
 
@@ -43,7 +41,7 @@ impl<P: Ports> Group<P> {
         };
 
         let now = self.view.now.instant;
-        let term = self.view.raft().map_or(Term(0), Raft::term);
+        let term = self.view.term();
         let refused = self
             .router
             .accept_forwarded(from, proposals, refusal, term, now);

@@ -98,7 +98,7 @@ impl Fixture {
         node.set_progress(|it| it.index = APPLIED);
 
         let group = node.group();
-        group.snapshots.is_on_disk = true;
+        group.view.is_on_disk = true;
         group.snapshots.snapshot_index = APPLIED;
         group.memory.history_end.record_read_index(LogIndex::ZERO);
         for id in &ids[1..] {
@@ -119,7 +119,10 @@ impl Fixture {
         }
 
         let group = self.node.group();
-        group.comparer = Comparer::new(&group.view, true, &self.metrics);
+        group.comparer = Comparer::new(&group.view, &self.metrics);
+        group.view.replica_status = ReplicaStatus::default();
+        group.view.has_fingerprints = true;
+        group.rebuild = Default::default();
         group.healing = Healing::new(true);
         self.node.reset_notes(notes, is_halted, has_new_doubt);
     }
@@ -149,7 +152,7 @@ impl Fixture {
             digest: 0,
             writer: Err::<DropOnLargeStack<_>, _>(String::new()),
         });
-        self.node.group().comparer.own.parts = None;
+        self.node.group().view.replica_status.parts = None;
 
         let mut answers = self.node.applier_answers();
         answers.push(("wire", self.flags_on_the_wire()));
@@ -278,7 +281,7 @@ const SCENARIOS: &[Scenario] = &[
     ("equal to a witness", |it| it.resolve_doubt([1, 1, 2])),
     ("unlike all witnesses", |it| it.resolve_doubt([1, 2, 2])),
     ("no witness", |it| {
-        it.node.group().comparer.has_fingerprints = false;
+        it.node.group().view.has_fingerprints = false;
         it.node.group().resolve_doubt();
     }),
     ("batch failed", |it| {
@@ -294,7 +297,7 @@ const SCENARIOS: &[Scenario] = &[
         it.node.group().on_database_checked(MARKER, None)
     }),
     ("database restored", |it| {
-        it.node.group().on_database_restored()
+        it.node.group().on_snapshot_restored(0)
     }),
 ];
 
