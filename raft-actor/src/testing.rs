@@ -19,7 +19,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::oneshot;
 
-use crate::group::view::ports::StopMode;
+use crate::group::StopMode;
 use crate::group::view::serving::LeaderState;
 use crate::messages::ReadIndex;
 use crate::node::Node;

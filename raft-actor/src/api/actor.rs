@@ -22,10 +22,10 @@ use crate::api::watchers::StatusWatchers;
 use crate::comparison::{Compare, CompareError};
 use crate::delivery::{Delivery, SystemWatch};
 use crate::errors::{NodeEnded, SnapshotError};
+use crate::group::StopMode;
 use crate::group::commands::proposals::queue::ProposalQueue;
 use crate::group::commands::reads::ReadLimiter;
 use crate::group::status::observer::PublishedState;
-use crate::group::view::ports::StopMode;
 use crate::members::{
     AllowUpgrade, ChangeMembership, GetMembers, GetVersions, Invite, LabelError, SetLabel,
     TransferLeadership, VersionStatus, WatchLabels,

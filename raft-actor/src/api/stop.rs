@@ -10,8 +10,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{LocalBoxFuture, Shared};
 
 use super::actor::LIVENESS_CHECK_INTERVAL;
-use crate::group::StopResult;
-use crate::group::view::ports::StopMode;
+use crate::group::{StopMode, StopResult};
 use crate::members::Leave;
 use crate::message::StopNodeActors;
 use crate::message::reply::CancellableWait;

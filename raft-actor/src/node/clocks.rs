@@ -2,7 +2,7 @@
 
 use std::time::{Instant, SystemTime};
 
-use crate::group::view::Now;
+use crate::group::Now;
 use crate::platform::time_since_boot;
 
 impl Now {

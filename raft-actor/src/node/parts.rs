@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::NodeFailure;
 use crate::delivery::Delivery;
-use crate::group::view::ports::StopMode;
+use crate::group::StopMode;
 use crate::shared::message::{StopApplying, StopDelivery};
 
 /// How long to wait for connections to close. They close immediately unless their thread is busy.

@@ -22,7 +22,8 @@ use crate::group::event_loop::event::Event;
 use crate::group::membership::joining::Reachability;
 use crate::group::view::messages::inquiry::{InquiryAnswer, InquiryRequest, JoinRequest};
 use crate::group::view::messages::invitation::Invitation;
-use crate::group::view::ports::{Ports, Task, ToDelivery, WakeReason, WriteResults};
+use crate::group::view::ports::WriteResults;
+use crate::group::{Ports, Task, WakeReason};
 use crate::ledger::ApplyProgress;
 use crate::machine::call_catching_panic;
 use crate::machine::snapshot_file::{CapturedState, OutgoingSnapshot};
@@ -32,6 +33,7 @@ use crate::node::parts::Components;
 use crate::node::watched_store::WatchedStore;
 use crate::node::write_report::WriteReport;
 use crate::shared::link::{SendFailure, Urgency, send_frame};
+use crate::shared::message::ToDelivery;
 use crate::shared::proposal::OwnSessionReply;
 
 /// How long a leader tries to reach a node that wants to join, after the lookup of its name.

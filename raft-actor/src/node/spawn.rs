@@ -12,8 +12,8 @@ use raft_storage::{MetadataUpdate, OpenedStore, offline, open_folder};
 
 use crate::config::{StartMode, Store};
 use crate::delivery::{Replica, SystemWatch, TaskThread, recover_replica};
+use crate::group::Now;
 use crate::group::event_loop::start::RecoveredGroup;
-use crate::group::view::Now;
 use crate::group::view::members::add_configured_addresses;
 use crate::machine::Machine;
 use crate::node::actors::{StartedNode, create_actors};

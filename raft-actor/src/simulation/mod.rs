@@ -45,7 +45,6 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use crate::delivery::{Applier, Replica, recover_replica};
 use crate::errors::SnapshotError;
-use crate::group::Group;
 use crate::group::commands::proposals::queue::ProposalQueue;
 use crate::group::commands::reads::ReadLimiter;
 use crate::group::event_loop::event::Event;
@@ -54,7 +53,7 @@ use crate::group::event_loop::start::RecoveredGroup;
 use crate::group::status::observer::PublishedState;
 use crate::group::view::members::add_configured_addresses;
 use crate::group::view::serving::LeaderState;
-use crate::group::view::{Lifecycle, Now};
+use crate::group::{Group, Lifecycle, Now};
 pub use crate::machine::disk::hook::{DiskHook, DiskTransaction, MachineCall};
 use crate::machine::snapshot_file::{self, SnapshotKind};
 pub use crate::machine::variants::Variants;

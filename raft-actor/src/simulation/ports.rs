@@ -17,15 +17,13 @@ use crate::delivery::ApplierPorts;
 use crate::delivery::compare::set_aside::SavedState;
 use crate::delivery::subscription::SubscriptionLog;
 use crate::group::event_loop::event::Event;
-use crate::group::view::Now;
-use crate::group::view::ports::{
-    AfterMetadataWrite, Ports, Task, ToDelivery, WakeReason, WriteResults,
-};
+use crate::group::view::ports::WriteResults;
+use crate::group::{AfterMetadataWrite, Now, Ports, Task, WakeReason};
 use crate::ledger::{ApplyProgress, Request};
 use crate::sessions::SessionId;
 use crate::shared::link::{Link, SendFailure, Urgency};
 use crate::shared::memory::SharedMemory;
-use crate::shared::message::{FromDelivery, SetAside};
+use crate::shared::message::{FromDelivery, SetAside, ToDelivery};
 use crate::shared::proposal::OwnSessionReply;
 
 /// The state that a simulated node's Raft group shares with its applier (the component that applies commands).

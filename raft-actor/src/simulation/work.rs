@@ -8,9 +8,8 @@ use raft_storage::{DurableWrites, StorageError, WriteResult};
 
 use crate::NodeFailure;
 use crate::group::event_loop::event::Event;
-use crate::group::view::Now;
 use crate::group::view::messages::inquiry::InquiryRequest;
-use crate::group::view::ports::Task;
+use crate::group::{Now, Task};
 use crate::machine::snapshot_file::OutgoingSnapshot;
 use crate::simulation::{Node, Output, Reach, Transfer, Work};
 

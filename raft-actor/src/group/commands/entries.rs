@@ -9,9 +9,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft_core::{Input, LogId, Raft, Term};
 
-use crate::group::Group;
 use crate::group::view::log_clock::LogTime;
-use crate::group::view::ports::{Ports, WakeReason};
+use crate::group::{Group, Ports, WakeReason};
 use crate::ledger::time_of_day::{ClockReading, MAX_DRIFT_MS, TIME_OF_DAY_VERSION};
 use crate::ledger::{Request, Versions};
 use crate::sessions::{CloseSession, SessionId};

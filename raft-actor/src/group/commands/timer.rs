@@ -9,8 +9,7 @@
 
 use raft_core::LogId;
 
-use crate::group::Group;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports};
 use crate::ledger::RECORDS_VERSION;
 use crate::ledger::empty::TIMER_SESSION;
 

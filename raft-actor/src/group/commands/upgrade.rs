@@ -14,11 +14,8 @@
 //! - Versions never decrease.
 
 use raft_core::{NodeId, Term};
-use raft_net::Abilities;
 
-use crate::group::Group;
-use crate::group::view::GroupView;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, GroupView, Ports};
 use crate::ledger::{ApplyProgress, RECORDS_VERSION, Versions};
 use crate::machine::codec::NESTED_OPTIONS_VERSION;
 use crate::message::versions::VersionStatus;
@@ -258,23 +255,6 @@ fn supported_by<L>(id: NodeId, view: &GroupView<L>, even_offline: bool) -> Versi
     match view.peers.get(&id) {
         Some(peer) if peer.connected || even_offline => Versions::of(peer.abilities),
         _ => Versions::default(),
-    }
-}
-
-impl Versions {
-    /// Returns the versions that a node supports, given the abilities from its handshake.
-    pub(crate) fn of(abilities: Abilities) -> Self {
-        Self {
-            library: abilities.library_version,
-            machine: abilities.machine_version,
-        }
-    }
-
-    /// Adds these versions, and the features of this release, to the abilities that this node sends to its peers.
-    pub(crate) fn add_to_abilities(self, abilities: &mut Abilities) {
-        abilities.features |= Abilities::REQUIRED;
-        abilities.library_version = self.library;
-        abilities.machine_version = self.machine;
     }
 }
 

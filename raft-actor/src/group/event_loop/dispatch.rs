@@ -5,9 +5,7 @@ use raft_net::{Frame, Inbound, PeerEvent};
 use raft_storage::StorageError;
 
 use super::event::Event;
-use crate::group::Group;
-use crate::group::view::Lifecycle;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Lifecycle, Ports};
 use crate::shared::integrity::Finding;
 use crate::shared::message::FromDelivery;
 

@@ -14,11 +14,9 @@ use raft_net::Frame;
 use raft_storage::ReadEntries;
 
 use crate::NodeFailure;
-use crate::group::Group;
-use crate::group::view::Lifecycle;
-use crate::group::view::ports::{Ports, Task, ToDelivery, WakeReason};
+use crate::group::{Group, Lifecycle, Ports, Task, WakeReason};
 use crate::shared::link::Urgency;
-use crate::shared::message::{Apply, DigestReport};
+use crate::shared::message::{Apply, DigestReport, ToDelivery};
 use crate::shared::proposal::Proposed;
 
 impl<P: Ports> Group<P> {

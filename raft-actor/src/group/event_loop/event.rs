@@ -10,6 +10,7 @@ use raft_net::{
 use raft_storage::{ReadEntries, StorageError};
 
 use crate::errors::SnapshotError;
+use crate::group::AfterMetadataWrite;
 use crate::group::membership::joining::Reachability;
 use crate::group::membership::leaving::LeaveResult;
 use crate::group::membership::requests::{Op, Requester};
@@ -18,7 +19,7 @@ use crate::group::snapshots::shorten::ShortenReply;
 use crate::group::status::report::exchange::ReportCaller;
 use crate::group::view::messages::inquiry::{InquiryAnswer, JoinRequest};
 use crate::group::view::messages::invitation::Invitation;
-use crate::group::view::ports::{AfterMetadataWrite, CheckPosition};
+use crate::group::view::ports::CheckPosition;
 use crate::machine::disk::damage::StateError;
 use crate::machine::snapshot_file::WrittenSnapshot;
 use crate::members::{Invite, Leave};

@@ -6,9 +6,9 @@ use raft_core::Input;
 use raft_storage::StorageError;
 
 use crate::config::step::Step;
-use crate::group::view::Lifecycle;
-use crate::group::view::ports::{AfterMetadataWrite, Ports, StopMode, Task};
-use crate::group::{Group, StopResult as NodeEnding};
+use crate::group::{
+    AfterMetadataWrite, Group, Lifecycle, Ports, StopMode, StopResult as NodeEnding, Task,
+};
 use crate::message::reply::Reply;
 use crate::{MembershipError, NodeFailure, ProposeError, ReadError};
 

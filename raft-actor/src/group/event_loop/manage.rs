@@ -2,12 +2,10 @@
 
 use raft_core::NodeId;
 
-use crate::group::Group;
-use crate::group::view::messages::status_report::StatusReport;
 use crate::group::view::messages::{
     COMPARISON_TAG, DIGEST_WITHOUT_VOTE_TAG, FORMATION_TAG, STATUS_REPORT_TAG, SUMMARY_TAG,
 };
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports, StatusReport};
 
 impl<P: Ports> Group<P> {
     pub(super) fn handle_manage(&mut self, from: NodeId, request: u64, data: &bytes::Bytes) {

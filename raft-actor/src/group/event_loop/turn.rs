@@ -3,11 +3,11 @@
 use raft_core::{Input, Raft};
 
 use crate::config::TICK;
-use crate::group::Group;
 use crate::group::event_loop::event::Event;
-use crate::group::view::Now;
-use crate::group::view::ports::{Ports, ToDelivery, WriteResults};
+use crate::group::view::ports::WriteResults;
 use crate::group::view::tick_clock::ElapsedTicks;
+use crate::group::{Group, Now, Ports};
+use crate::shared::message::ToDelivery;
 
 impl<P: Ports> Group<P> {
     /// Handles an event. This is the only entry point of the group, except for [`read`](Self::read), which only queues

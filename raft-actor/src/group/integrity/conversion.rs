@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
 
-use crate::group::Group;
-use crate::group::view::ports::{Ports, ToDelivery};
+use crate::group::{Group, Ports};
 use crate::ledger::CHECKSUMS_VERSION;
 use crate::monitoring::HealthWarning;
+use crate::shared::message::ToDelivery;
 
 /// A node warns when it has waited this long for its turn.
 const LONG_WAIT: Duration = Duration::from_mins(10);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::group::view::GroupView;
+use crate::group::GroupView;
 use crate::monitoring::HealthWarning;
 
 /// A node warns if its clock is this far from the clocks of most peers. The rest of 5 s allows for a report's delay.

@@ -17,11 +17,9 @@ use raft_core::quorum::majority;
 use raft_core::{LogIndex, NodeId, PreVote, Raft, Term};
 
 use crate::config::TICK;
-use crate::group::Group;
 use crate::group::leadership::successor::Reason;
-use crate::group::view::messages::status_report::{REPORT_INTERVAL, StatusReport};
-use crate::group::view::ports::Ports;
-use crate::group::view::{GroupView, Lifecycle};
+use crate::group::view::messages::status_report::REPORT_INTERVAL;
+use crate::group::{Group, GroupView, Lifecycle, Ports, StatusReport};
 
 /// After this many maximum election timeouts without a leader, a voter stops ignoring the pre-votes of lagging nodes,
 /// because any leader is better than none.

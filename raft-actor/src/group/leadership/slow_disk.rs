@@ -12,10 +12,9 @@ use std::time::{Duration, Instant};
 
 use raft_core::LogIndex;
 
-use crate::group::Group;
 use crate::group::leadership::successor::Reason;
 use crate::group::membership::ranking::SLOW_FOLLOWER_SYNCS;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports};
 
 /// A sync is late if it ends this long after the commit, and has taken three times as long as the commit.
 const MIN_DELAY: Duration = Duration::from_millis(3);

@@ -17,9 +17,7 @@ use std::time::Duration;
 
 use raft_core::{Input, LogIndex, NodeId};
 
-use crate::group::Group;
-use crate::group::view::Lifecycle;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Lifecycle, Ports};
 
 /// The minimum time before a node transfers the leadership again because of a failed snapshot. The limit is needed
 /// because an election or an operator can return the leadership to this node at once.

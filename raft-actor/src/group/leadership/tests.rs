@@ -4,9 +4,9 @@ use raft_core::{LogId, LogIndex, NodeId, PreVote, Term};
 
 use super::successor::Reason;
 use crate::config::TICK;
+use crate::group::StatusReport;
 use crate::group::leadership::handover::LeaderStalls;
 use crate::group::view::log_clock::LogTime;
-use crate::group::view::messages::status_report::StatusReport;
 use crate::group::view::serving::tests::{connect, follower, pass, report, serving};
 use crate::group::view::tests::cluster_views;
 use crate::simulation::Node;

@@ -23,11 +23,9 @@ use std::time::{Duration, Instant};
 use raft_core::quorum::majority;
 use raft_core::{NodeId, Term};
 
-use crate::group::Group;
 use crate::group::leadership::clock_warning::{MAX_CLOCK_ERROR_MS, MIN_DIFFERENCE_TIME};
 use crate::group::leadership::successor::Reason;
-use crate::group::view::GroupView;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, GroupView, Ports};
 
 /// Two nodes' measurements of the same clocks can differ by this much, because reports have different ages.
 const MEASURING_ERROR_MS: u64 = 500;

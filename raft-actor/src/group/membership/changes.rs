@@ -22,11 +22,9 @@ use raft_net::{PeerCertificate, Refusal};
 
 use crate::MembershipError;
 use crate::config::step::Step;
-use crate::group::Group;
 use crate::group::membership::requests::Response;
-use crate::group::view::GroupView;
 use crate::group::view::messages::inquiry::JoinRequest;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, GroupView, Ports};
 use crate::members::MembershipChanged;
 use crate::metrics::ChangeOutcome;
 

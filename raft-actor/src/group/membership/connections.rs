@@ -6,13 +6,10 @@ use raft_core::NodeId;
 use raft_net::{DisconnectReason, PeerEvent, Refusal};
 
 use crate::NodeFailure;
-use crate::group::Group;
 use crate::group::membership::only_voter::check_not_old_copy;
-use crate::group::view::Lifecycle;
 use crate::group::view::departure::PeerExitDetector;
 use crate::group::view::members::ConfigurationStatus;
-use crate::group::view::peer::Peer;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Lifecycle, Peer, Ports};
 use crate::shared::link::Link;
 use crate::shared::message::ToDelivery;
 

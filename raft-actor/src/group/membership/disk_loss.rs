@@ -19,9 +19,7 @@ use raft_core::{
 use raft_net::{Claim, Frame, Refusal};
 
 use crate::NodeFailure;
-use crate::group::Group;
-use crate::group::view::Lifecycle;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Lifecycle, Ports};
 
 /// The peers that have not yet checked whether this node's disk has lost anything.
 ///

@@ -20,12 +20,9 @@ use raft_storage::{MetadataUpdate, ReadEntries, StorageError};
 use serde::{Deserialize, Serialize};
 
 use crate::NodeFailure;
-use crate::group::Group;
-use crate::group::view::Lifecycle;
 use crate::group::view::members::initial_configuration;
 use crate::group::view::messages::FORMATION_TAG;
-use crate::group::view::peer::Peer;
-use crate::group::view::ports::{AfterMetadataWrite, Ports, Task};
+use crate::group::{AfterMetadataWrite, Group, Lifecycle, Peer, Ports, Task};
 use crate::shared::link::Link;
 
 /// The version of the encoding of [`ClusterFormation`].

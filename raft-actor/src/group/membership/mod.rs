@@ -18,8 +18,7 @@ pub(crate) mod tolerance;
 #[cfg(test)]
 mod tests;
 
-use crate::group::Group;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports};
 
 impl<P: Ports> Group<P> {
     /// Advances this node's attempt to leave the cluster, its requests to the leader, and membership changes. Called

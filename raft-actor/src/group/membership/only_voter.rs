@@ -17,9 +17,7 @@ use raft_net::PeerEvent;
 
 use crate::NodeFailure;
 use crate::config::Config;
-use crate::group::Group;
-use crate::group::view::Lifecycle;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Lifecycle, Ports};
 
 /// How long a node waits for incoming connections before it creates a new cluster. The members of an existing cluster
 /// try to connect at least once a second; the remaining time is a margin for busy machines.

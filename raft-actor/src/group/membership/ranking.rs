@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use raft_core::{NodeId, Raft};
 
-use crate::group::view::GroupView;
+use crate::group::GroupView;
 use crate::shared::link::Link;
 
 /// A follower counts as slow from this many [late syncs](crate::group::leadership::slow_disk) on.

@@ -24,9 +24,7 @@ use super::changes::{Action, Origin, QUEUE_TIMEOUT, RequestFailure, RequestResul
 use crate::MembershipError;
 use crate::config::MAX_TIMEOUT;
 use crate::config::step::Step;
-use crate::group::Group;
-use crate::group::view::Lifecycle;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Lifecycle, Ports};
 use crate::members::{Members, MembershipChanged};
 
 /// The maximum number of this node's requests that wait for an answer.

@@ -13,9 +13,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::changes::{QUEUE_TIMEOUT, RequestFailure};
 use super::joining::{Admissions, Invitations, MemberSearch};
+use crate::group::Peer;
 use crate::group::view::messages::inquiry::{InquiryAnswer, JoinRequest};
 use crate::group::view::messages::invitation::Invitation;
-use crate::group::view::peer::Peer;
 use crate::group::view::tests::{View, cluster_views, follower_view, run_protocol};
 use crate::message::reply::Reply;
 use crate::message::status::UnhealthyReason;

@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use crate::message::status::{FailureTolerance, UnhealthyReason};
 use raft_core::NodeId;
 use raft_core::membership::Configuration;
 use raft_core::quorum::majority;
+
+use crate::message::status::{FailureTolerance, UnhealthyReason};
 
 /// The failure tolerance of `configuration` if all members except those in `unhealthy` are healthy.
 pub(crate) fn compute_tolerance(

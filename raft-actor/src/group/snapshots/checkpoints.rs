@@ -17,8 +17,7 @@ use raft_core::{Input, LogId, LogIndex, NodeId};
 
 use super::{SnapshotSchedule, SnapshotStage};
 use crate::errors::SnapshotError;
-use crate::group::Group;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports};
 use crate::machine::snapshot_file::SnapshotKind;
 use crate::message::reply::Reply;
 

@@ -6,8 +6,7 @@
 use raft_core::LogIndex;
 
 use super::SnapshotStage;
-use crate::group::Group;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports};
 use crate::machine::snapshot_file::SnapshotKind;
 
 /// What decides about the next snapshot, apart from the length of the log.

@@ -11,9 +11,7 @@ use std::time::Duration;
 
 use raft_core::LogIndex;
 
-use crate::group::Group;
-use crate::group::view::Lifecycle;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Lifecycle, Ports};
 use crate::monitoring::HealthWarning;
 use crate::shared::log_sizes::MIB;
 use crate::{Config, SnapshotPolicy};

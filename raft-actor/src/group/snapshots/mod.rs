@@ -30,19 +30,17 @@ use std::time::{Duration, Instant};
 use raft_core::{Input, LogId, LogIndex, NodeId, Persist, SnapshotMeta, WriteId};
 
 use crate::errors::SnapshotError;
-use crate::group::Group;
 use crate::group::snapshots::checkpoints::Checkpoints;
 use crate::group::snapshots::retention::Retention;
 use crate::group::snapshots::shorten::ShortenRequest;
-use crate::group::view::Lifecycle;
-use crate::group::view::ports::{Ports, Task, ToDelivery};
+use crate::group::{Group, Lifecycle, Ports, Task};
 use crate::machine::disk::damage::{Damage, StateError};
 use crate::machine::snapshot_file::{CapturedState, SnapshotKind, WrittenSnapshot, substitute_id};
 use crate::message::reply::Reply;
 use crate::metrics::SnapshotEvent;
 use crate::monitoring::{HealthWarning, HistoryKind};
 use crate::shared::log_sizes::MIB;
-use crate::shared::message::NewLogStart;
+use crate::shared::message::{NewLogStart, ToDelivery};
 
 /// The delay before retrying a snapshot that could not be written. It doubles with each consecutive failure.
 const RETRY_DELAY: Duration = Duration::from_secs(10);

@@ -17,12 +17,10 @@ use std::time::{Duration, Instant};
 use raft_core::{Input, InstallSnapshot, LogId, LogIndex, NodeId, SnapshotMeta};
 use raft_net::SnapshotArrived;
 
-use crate::group::Group;
-use crate::group::view::Lifecycle;
-use crate::group::view::ports::{Ports, ToDelivery};
+use crate::group::{Group, Lifecycle, Ports};
 use crate::message::reply::Reply;
 use crate::shared::integrity::Finding;
-use crate::shared::message::{Apply, SetAside, SetAsideError};
+use crate::shared::message::{Apply, SetAside, SetAsideError, ToDelivery};
 
 /// How long a leader waits before it sends a snapshot again.
 const RETRY_DELAY: Duration = Duration::from_secs(3);

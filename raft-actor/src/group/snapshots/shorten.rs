@@ -13,8 +13,7 @@ use raft_core::LogIndex;
 
 use super::{STALLED, SnapshotSchedule, SnapshotStage};
 use crate::errors::{ShortenLogError, SnapshotError};
-use crate::group::Group;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports};
 use crate::message::reply::Reply;
 use crate::messages::ShortenLog;
 

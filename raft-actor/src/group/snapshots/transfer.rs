@@ -7,10 +7,8 @@ use raft_net::{SnapshotArrived, SnapshotSent};
 
 use super::{SnapshotSchedule, SnapshotStage};
 use crate::NodeFailure;
-use crate::group::Group;
 use crate::group::snapshots::incoming::SnapshotFilter;
-use crate::group::view::Lifecycle;
-use crate::group::view::ports::{Ports, Task};
+use crate::group::{Group, Lifecycle, Ports, Task};
 use crate::machine::snapshot_file::SnapshotKind;
 use crate::message::reply::Reply;
 use crate::metrics::SnapshotEvent;

@@ -9,10 +9,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use raft_core::WriteId;
 use raft_net::CertificateKind;
 
-use crate::group::Group;
 use crate::group::membership::tolerance::{ToleranceMonitor, ToleranceNotice};
 use crate::group::status::leaderless::LeaderlessMonitor;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports};
 use crate::monitoring::HealthWarning;
 
 /// A disk write or the beginning of a transaction causes a warning if it is still pending after this many checks (one

@@ -11,9 +11,8 @@ use std::collections::BTreeMap;
 
 use raft_core::NodeId;
 
-use crate::group::Group;
 use crate::group::status::report::with_host;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports};
 use crate::message::labels::{
     ClusterLabels, LabelError, Labels, MAX_LABEL_BYTES, SetLabel, URL, is_valid_url, set,
     size_bytes,

@@ -10,8 +10,7 @@ use raft_core::quorum::majority;
 use raft_net::LocalNode;
 
 use crate::group::status::mismatch::Mismatch;
-use crate::group::view::peer::Peer;
-use crate::group::view::{GroupView, Lifecycle};
+use crate::group::{GroupView, Lifecycle, Peer};
 use crate::message::missing_leader::{MissingLeader, MissingVoter};
 use crate::message::shell::shell_word;
 use crate::shared::link::Link;

@@ -14,10 +14,8 @@ use tokio::sync::watch;
 use tracing::Span;
 
 use crate::NodeFailure;
-use crate::group::Group;
-use crate::group::view::Lifecycle;
-use crate::group::view::ports::{Ports, Task};
 use crate::group::view::serving::LeaderState;
+use crate::group::{Group, Lifecycle, Ports, Task};
 use crate::message::missing_leader::MissingLeader;
 use crate::monitoring::{
     Health, HealthWarning, HistoryKind, NodeStatus, NodeView, NotReady, Phase,

@@ -6,9 +6,8 @@
 
 use std::time::Duration;
 
-use crate::group::Group;
 use crate::group::view::messages::summary::Obstacle;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports};
 use crate::monitoring::HealthWarning;
 
 /// How long the state machine can be blocked before the node warns.

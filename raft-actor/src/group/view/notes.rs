@@ -2,9 +2,9 @@
 
 use raft_storage::MetadataUpdate;
 
-use crate::group::Group;
-use crate::group::view::ports::{AfterMetadataWrite, Ports, ToDelivery};
+use crate::group::{AfterMetadataWrite, Group, Ports};
 use crate::shared::integrity::{Finding, Notes};
+use crate::shared::message::ToDelivery;
 
 impl<P: Ports> Group<P> {
     /// Returns whether the finding has changed a note.

@@ -7,11 +7,12 @@ use raft_net::{Abilities, Refusal};
 use tokio::sync::Semaphore;
 
 use crate::group::view::departure::PeerExitDetector;
-use crate::group::view::messages::replica_status::ReplicaStatus;
-use crate::group::view::messages::status_report::{REPORT_INTERVAL, StatusReport};
+use crate::group::view::messages::status_report::REPORT_INTERVAL;
 use crate::group::view::messages::summary::Summary;
 use crate::group::view::replication::Replication;
 use crate::group::view::serving::PeerReportState;
+use crate::group::{ReplicaStatus, StatusReport};
+use crate::ledger::Versions;
 use crate::message::labels::Labels;
 
 /// A peer as this node sees it.
@@ -116,5 +117,22 @@ impl<L> Peer<L> {
     /// The peer's latest status report.
     pub(crate) fn report(&self) -> Option<&StatusReport> {
         self.reported.as_ref().map(|state| &state.report)
+    }
+}
+
+impl Versions {
+    /// Returns the versions that a node supports, given the abilities from its handshake.
+    pub(crate) fn of(abilities: Abilities) -> Self {
+        Self {
+            library: abilities.library_version,
+            machine: abilities.machine_version,
+        }
+    }
+
+    /// Adds these versions, and the features of this release, to the abilities that this node sends to its peers.
+    pub(crate) fn add_to_abilities(self, abilities: &mut Abilities) {
+        abilities.features |= Abilities::REQUIRED;
+        abilities.library_version = self.library;
+        abilities.machine_version = self.machine;
     }
 }

@@ -23,7 +23,7 @@ use crate::group::view::messages::invitation::Invitation;
 use crate::ledger::ApplyProgress;
 use crate::machine::snapshot_file::CapturedState;
 use crate::shared::link::{Link, SendFailure, Urgency};
-pub(crate) use crate::shared::message::ToDelivery;
+use crate::shared::message::ToDelivery;
 use crate::shared::proposal::OwnSessionReply;
 
 /// The interface between a group and the outside world. See the [module documentation](self).

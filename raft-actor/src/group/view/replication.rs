@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use raft_core::{LogId, Raft};
 
-use crate::group::view::messages::status_report::StatusReport;
+use crate::group::StatusReport;
 
 /// The last progress of one peer.
 #[derive(Clone, Copy)]

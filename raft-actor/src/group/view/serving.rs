@@ -24,9 +24,8 @@ use std::time::{Duration, Instant};
 use raft_core::{LogIndex, NodeId, Raft, Role, Term};
 
 use crate::config::TICK;
-use crate::group::view::messages::status_report::{REPORT_INTERVAL, StatusReport};
-use crate::group::view::peer::Peer;
-use crate::group::view::{GroupView, Lifecycle};
+use crate::group::view::messages::status_report::REPORT_INTERVAL;
+use crate::group::{GroupView, Lifecycle, Peer, StatusReport};
 use crate::ledger::{ApplyProgress, Versions};
 use crate::monitoring::NotReady;
 

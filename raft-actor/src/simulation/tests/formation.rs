@@ -4,8 +4,8 @@ use raft_core::Incarnation;
 
 use super::cluster::Cluster;
 use super::*;
+use crate::group::Lifecycle;
 use crate::group::membership::formation::ClusterFormation;
-use crate::group::view::Lifecycle;
 use crate::group::view::members::FormationState;
 use crate::group::view::messages::FORMATION_TAG;
 use crate::monitoring::Phase;

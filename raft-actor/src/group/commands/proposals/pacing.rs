@@ -24,8 +24,7 @@ use std::time::{Duration, Instant};
 use raft_core::Raft;
 use raft_core::quorum::majority;
 
-use crate::group::Group;
-use crate::group::view::ports::{Ports, WakeReason};
+use crate::group::{Group, Ports, WakeReason};
 use crate::shared::link::Link as _;
 
 /// The maximum number of proposals that the leader holds back to form a larger batch.

@@ -28,11 +28,9 @@ use raft_net::{Answer as PeerAnswer, ForwardOutcome, Forwarded, Frame, NotApplie
 
 use crate::ProposeError;
 use crate::errors::UnknownCause;
-use crate::group::Group;
 use crate::group::commands::proposals::own_session::OwnSession;
 use crate::group::commands::proposals::pacing::BatchPacer;
-use crate::group::view::Lifecycle;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Lifecycle, Ports};
 use crate::ledger::Request;
 use crate::message::OnBusy;
 use crate::sessions::SessionId;

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use raft_core::NodeId;
 use raft_core::quorum::majority;
 
-use crate::group::view::GroupView;
+use crate::group::GroupView;
 use crate::ledger::Request;
 use crate::machine::disk::prefix;
 use crate::machine::variants::{Name, Variants, invalid};

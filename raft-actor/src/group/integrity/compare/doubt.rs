@@ -12,9 +12,7 @@ use std::time::Duration;
 use raft_core::LogIndex;
 
 use super::verdict::compared_parts;
-use crate::group::Group;
-use crate::group::view::messages::replica_status::ReplicaStatus;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports, ReplicaStatus};
 use crate::machine::fingerprint::Parts;
 use crate::shared::integrity::Finding;
 

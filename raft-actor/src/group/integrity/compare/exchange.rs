@@ -4,12 +4,10 @@ use std::sync::Arc;
 
 use raft_core::{LogIndex, NodeId};
 
-use crate::group::Group;
 use crate::group::integrity::compare::STATUS_INTERVAL;
-use crate::group::view::messages::replica_status::ReplicaStatus;
 use crate::group::view::messages::replica_status::{decode, encode};
 use crate::group::view::messages::{COMPARISON_TAG, DIGEST_WITHOUT_VOTE_TAG};
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports, ReplicaStatus};
 use crate::shared::message::{DigestReport, PeerDigest, ToDelivery};
 
 impl<P: Ports> Group<P> {

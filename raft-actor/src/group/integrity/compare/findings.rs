@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use raft_core::LogIndex;
 
-use crate::group::Group;
-use crate::group::view::ports::{Ports, ToDelivery};
+use crate::group::{Group, Ports};
 use crate::message::compare::{ComparedMember, Comparison, Verdict};
 use crate::monitoring::{HealthWarning, HistoryKind};
 use crate::shared::integrity::Finding;
+use crate::shared::message::ToDelivery;
 
 /// An outvoted node logs the growth of its log at this size, and again each time the growth has doubled.
 const FIRST_LOGGED_GROWTH_BYTES: u64 = 1 << 20;

@@ -6,7 +6,8 @@ use raft_core::LogIndex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::group::view::messages::replica_status::{ReplicaStatus, decode, encode};
+use crate::group::ReplicaStatus;
+use crate::group::view::messages::replica_status::{decode, encode};
 use crate::group::view::messages::{COMPARISON_TAG, DIGEST_WITHOUT_VOTE_TAG};
 
 /// Returns whether `data` is a replica's status or digest. Panics if it does not survive a round trip.

@@ -7,9 +7,7 @@ use std::time::Duration;
 use raft_core::{LogId, LogIndex, NodeId};
 
 use super::STATUS_INTERVAL;
-use crate::group::Group;
-use crate::group::view::messages::replica_status::ReplicaStatus;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports, ReplicaStatus};
 use crate::ledger::empty::MARKER_SESSION;
 
 /// How long a comparison waits for the next status of a member.

@@ -31,11 +31,8 @@ use raft_core::{LogId, LogIndex};
 
 pub(crate) use self::request::CompareReply;
 use crate::comparison::PartHash;
-use crate::group::Group;
-use crate::group::view::GroupView;
 use crate::group::view::messages::clean_text;
-use crate::group::view::messages::replica_status::ReplicaStatus;
-use crate::group::view::ports::{Ports, Task};
+use crate::group::{Group, GroupView, Ports, ReplicaStatus, Task};
 use crate::machine::fingerprint::Parts;
 use crate::message::compare::Comparison;
 use crate::metrics::{Gauge, Registry};

@@ -8,9 +8,8 @@ use std::time::{Duration, Instant};
 use raft_core::{LogIndex, NodeId, Raft};
 
 use super::verdict::compared_parts;
-use crate::group::Group;
 use crate::group::view::messages::replica_status::Decision;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports};
 use crate::message::compare::{Compare, CompareError, Comparison, Verdict};
 use crate::message::reply::Reply;
 use crate::shared::integrity::Finding;

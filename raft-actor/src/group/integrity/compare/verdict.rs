@@ -14,7 +14,7 @@ use raft_core::{LogIndex, NodeId};
 
 use super::RESPONSES;
 use crate::comparison::PartHash;
-use crate::group::view::messages::replica_status::ReplicaStatus;
+use crate::group::ReplicaStatus;
 use crate::machine::fingerprint::Parts;
 use crate::message::compare::{ComparedMember, Comparison, Verdict};
 

@@ -9,9 +9,8 @@ use raft_core::{Input, NodeId, Raft, Rejection};
 use super::{Action, InProgress, change_response};
 use crate::MembershipError;
 use crate::config::step::Step;
-use crate::group::Group;
 use crate::group::membership::requests::Response;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports};
 use crate::shared::proposal::Proposed;
 
 /// What an attempt to begin the first request has achieved.

@@ -17,14 +17,12 @@ use tokio::sync::oneshot;
 
 use super::rules::{JoinDecision, JoinObstacle};
 use crate::config::step::Step;
-use crate::group::Group;
 use crate::group::membership::changes::{Action, Origin, RequestFailure};
 use crate::group::view::messages::inquiry::{
     self, InquiryAnswer, InquiryRequest, JoinRequest, Welcome, unknown_request_refusal,
 };
 use crate::group::view::messages::intent::Intent;
-use crate::group::view::ports::{Ports, Task};
-use crate::group::view::{GroupView, Lifecycle};
+use crate::group::{Group, GroupView, Lifecycle, Ports, Task};
 use crate::shared::link::Link;
 use crate::{Config, MembershipError};
 

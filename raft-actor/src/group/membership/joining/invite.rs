@@ -3,11 +3,9 @@
 use raft_core::NodeId;
 
 use crate::MembershipError;
-use crate::group::Group;
-use crate::group::view::GroupView;
 use crate::group::view::messages::inquiry::{self, InquiryAnswer, InquiryRequest, MAX_ADDRESSES};
 use crate::group::view::messages::invitation::Invitation;
-use crate::group::view::ports::{Ports, Task};
+use crate::group::{Group, GroupView, Ports, Task};
 use crate::members::Invite;
 use crate::message::reply::Reply;
 

@@ -8,10 +8,8 @@ use raft_core::{Raft, Role};
 
 use super::admission::{ADMISSION_QUEUE_TIMEOUT, Admissions};
 use crate::config::step::Step;
-use crate::group::Group;
 use crate::group::membership::changes::{Action, Origin};
-use crate::group::view::ports::Ports;
-use crate::group::view::{GroupView, Lifecycle};
+use crate::group::{Group, GroupView, Lifecycle, Ports};
 use crate::shared::link::Link;
 
 /// How often a leader checks whether members have new addresses or must be removed.

@@ -6,8 +6,7 @@
 
 use raft_core::membership::{Configuration, Member};
 
-use crate::group::Group;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports};
 
 impl<P: Ports> Group<P> {
     /// Logs and counts the members that were replaced between the configurations `old` and `new`.

@@ -8,8 +8,8 @@ use raft_net::{PeerCertificate, Refusal, Tls, TlsName};
 
 use super::admission::Admissions;
 use crate::MembershipError;
+use crate::group::GroupView;
 use crate::group::membership::changes::RequestFailure;
-use crate::group::view::GroupView;
 use crate::group::view::messages::inquiry::JoinRequest;
 use crate::shared::link::Link;
 

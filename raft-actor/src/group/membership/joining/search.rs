@@ -17,10 +17,8 @@ use std::time::{Duration, Instant};
 use raft_core::{ClusterId, NodeId};
 
 use crate::Config;
-use crate::group::Group;
 use crate::group::view::messages::inquiry::{InquiryAnswer, MAX_ADDRESSES};
-use crate::group::view::ports::{Ports, Task};
-use crate::group::view::{GroupView, Lifecycle};
+use crate::group::{Group, GroupView, Lifecycle, Ports, Task};
 use crate::monitoring::HealthWarning;
 
 /// How often a node asks for addresses while it cannot reach all members.

@@ -10,8 +10,7 @@
 
 use raft_core::LogIndex;
 
-use crate::group::Group;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports};
 use crate::machine::disk::damage::{Damage, StateError};
 use crate::machine::fingerprint::Parts;
 use crate::shared::integrity::Finding;

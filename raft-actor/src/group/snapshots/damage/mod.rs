@@ -28,8 +28,8 @@ use raft_core::{LogId, LogIndex, RequestId};
 use raft_storage::ReadEntries;
 
 use crate::error::storage::READ_RETRY_DELAY;
-use crate::group::Group;
-use crate::group::view::ports::{CheckPosition, Ports};
+use crate::group::view::ports::CheckPosition;
+use crate::group::{Group, Ports};
 use crate::machine::snapshot_file::substitute_id;
 use crate::monitoring::HealthWarning;
 use crate::shared::message::NewLogStart;

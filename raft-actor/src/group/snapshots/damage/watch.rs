@@ -7,8 +7,8 @@ use raft_core::{Input, LogId, LogIndex, ReadFailure};
 use raft_storage::StorageError;
 
 use super::FOLLOWER_WAIT_TIME;
-use crate::group::Group;
-use crate::group::view::ports::{CheckPosition, Ports, Task};
+use crate::group::view::ports::CheckPosition;
+use crate::group::{Group, Ports, Task};
 use crate::monitoring::HealthWarning;
 
 /// After this time without a new snapshot, the node no longer claims that it is healing.

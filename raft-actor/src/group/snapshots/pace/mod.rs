@@ -20,8 +20,7 @@ use raft_core::LogIndex;
 
 use self::congestion::{Congestion, Route};
 use crate::config::BackgroundRate;
-use crate::group::Group;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports};
 use crate::machine::pace::Speed;
 use crate::shared::link::Link as _;
 

@@ -7,8 +7,8 @@ use raft_net::RoundTrip;
 
 use super::*;
 use crate::Consistency;
+use crate::group::StatusReport;
 use crate::group::commands::reads::ReadLimiter;
-use crate::group::view::messages::status_report::StatusReport;
 use crate::group::view::tests::cluster_views;
 use crate::messages::ReadIndex;
 use crate::shared::stop_failures::StopFailures;

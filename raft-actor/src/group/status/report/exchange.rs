@@ -13,12 +13,9 @@ use raft_net::Frame;
 
 use crate::ClusterReport;
 use crate::errors::NodeEnded;
-use crate::group::Group;
-use crate::group::view::messages::status_report::StatusReport;
 use crate::group::view::messages::summary::{self, Summary};
-use crate::group::view::peer::Peer;
-use crate::group::view::ports::{Ports, Task};
 use crate::group::view::replication::Replication;
+use crate::group::{Group, Peer, Ports, StatusReport, Task};
 use crate::message::reply::Reply;
 use crate::message::report::NodeResources;
 use crate::messages::GetReport;

@@ -12,10 +12,9 @@ use raft_core::{LogIndex, NodeId};
 
 use super::condition::{Evidence, condition_of};
 use crate::ClusterReport;
-use crate::group::Group;
 use crate::group::membership::tolerance::compute_tolerance;
 use crate::group::view::messages::summary::{MemberView, Summary};
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports};
 use crate::ledger::{ApplyProgress, Versions};
 use crate::members::MemberStatus;
 use crate::metrics::duration_limits;

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use raft_core::{LogIndex, NodeId, Raft};
 
-use crate::group::Group;
 use crate::group::view::messages::clean_text;
 use crate::group::view::messages::summary::{MemberView, Summary};
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports};
 use crate::members::{MemberRole, MemberStatus};
 use crate::message::labels::{URL, is_valid_url};
 use crate::monitoring::{MemberWarning, UnhealthyReason};

@@ -6,7 +6,7 @@ use raft_net::Frame;
 use tokio::sync::oneshot::{self, Receiver};
 
 use crate::errors::NodeEnded;
-use crate::group::view::messages::status_report::StatusReport;
+use crate::group::StatusReport;
 use crate::group::view::tests::follower_view;
 use crate::message::reply::Reply;
 use crate::messages::GetReport;

@@ -15,8 +15,7 @@ use raft_core::NodeId;
 use raft_net::Frame;
 
 use crate::errors::CodecError;
-use crate::group::Group;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, Ports};
 use crate::shared::link::Urgency;
 
 /// The kinds 1 to 5 are [requests to the leader](crate::group::membership::requests) and their answers.

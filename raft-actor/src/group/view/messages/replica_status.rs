@@ -9,9 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::errors::CodecError;
-use crate::group::Group;
-use crate::group::view::GroupView;
-use crate::group::view::ports::Ports;
+use crate::group::{Group, GroupView, Ports};
 use crate::machine::fingerprint::Parts;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

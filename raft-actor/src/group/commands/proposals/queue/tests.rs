@@ -11,8 +11,8 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use super::ProposalQueue;
 use crate::errors::UnknownCause;
+use crate::group::Lifecycle;
 use crate::group::commands::proposals::router::ProposalRouter;
-use crate::group::view::Lifecycle;
 use crate::group::view::tests::{View, follower_view};
 use crate::ledger::EntryOutcome;
 use crate::messages::ProposeBatch;

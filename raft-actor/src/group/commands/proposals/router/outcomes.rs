@@ -3,7 +3,7 @@
 use raft_core::LogId;
 
 use super::*;
-use crate::group::view::GroupView;
+use crate::group::GroupView;
 use crate::ledger::EntryOutcome;
 use crate::shared::message::Returned;
 use crate::shared::proposal::DUPLICATE_BIT;
