@@ -86,20 +86,17 @@ fn check_round_trips(data: &[u8]) -> bool {
     let mut is_valid = check_summary(data) || check_comparison_message(data);
 
     if let Ok(request) = Op::decode(data) {
-        let encoded = request.encode().expect("a request can be encoded");
+        let encoded = request.encode();
         assert_eq!(Op::decode(&encoded), Ok(request));
         is_valid = true;
     }
     if let Ok(answer) = LeaderAnswer::decode(data) {
-        let encoded = answer
-            .encode()
-            .and_then(Result::ok)
-            .expect("an answer can be encoded");
+        let encoded = answer.encode().expect("an answer can be encoded");
         assert_eq!(LeaderAnswer::decode(&encoded), Ok(answer));
         is_valid = true;
     }
     if let Some((report, _labels)) = StatusReport::decode(data) {
-        let encoded = report.encode(None).expect("a report can be encoded");
+        let encoded = report.encode(None);
         let (decoded, _labels) = StatusReport::decode(&encoded).expect("an encoded report");
         assert_eq!(decoded, report);
         is_valid = true;

@@ -156,7 +156,7 @@ impl<P: Ports> Group<P> {
         for id in formation.members.keys() {
             if self.view.peers.get(id).is_some_and(may_need_formation) {
                 let data = [&FORMATION_TAG[..], &formation.encode()].concat();
-                self.send_tagged(*id, Ok(data.into()));
+                self.send_tagged(*id, data.into());
             }
         }
     }

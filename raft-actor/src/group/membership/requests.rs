@@ -200,11 +200,11 @@ impl<P: Ports> Group<P> {
         }
 
         for (request, leader, op) in due {
+            let data = op.encode();
             if leader == self.view.id {
                 self.leader_requests.mark_sent(request, leader, now);
                 self.execute_request(op, Origin::Local(request));
-            } else if self.send_encoded(leader, |data| Frame::Manage { request, data }, op.encode())
-            {
+            } else if self.send_frame(leader, Frame::Manage { request, data }) {
                 self.leader_requests.mark_sent(request, leader, now);
             }
         }
@@ -322,7 +322,7 @@ impl<P: Ports> Group<P> {
                 }
                 if let Some(data) = answer.encode() {
                     // If the answer is lost, the peer asks again.
-                    self.send_encoded(node, |data| Frame::Managed { request, data }, data);
+                    self.send_frame(node, Frame::Managed { request, data });
                 }
             }
             Origin::JoiningNode(_) | Origin::Maintenance(_) => {}

@@ -226,21 +226,6 @@ impl<P: Ports> Group<P> {
         let leading = status.as_ref().filter(|status| status.role == Role::Leader);
         let tolerance = leading.and_then(|status| self.view.failure_tolerance_from(status));
 
-        let peers: Vec<_> = self
-            .view
-            .peers
-            .iter()
-            .map(|(id, peer)| {
-                let lag = leading.and_then(|status| {
-                    let follower = status.peers.iter().find(|follower| follower.id == *id)?;
-                    Some(status.last.index.0.saturating_sub(follower.matched.0))
-                });
-                let healthy =
-                    leading.map(|status| self.view.unhealthy_reason(*id, status).is_none());
-                (*id, peer.link.stats(), lag.unwrap_or(0), healthy)
-            })
-            .collect();
-
         let applied = self.ports.applied().index.0;
         let waiting = self.queue.waiting_count();
         let metrics = &mut self.metrics;
@@ -254,8 +239,17 @@ impl<P: Ports> Group<P> {
         if let Some(status) = &status {
             metrics.update_membership(&status.configuration, leading.is_some(), tolerance.as_ref());
         }
-        for (id, stats, lag, healthy) in peers {
-            metrics.peer_metrics(id).update(&stats, lag, healthy);
+
+        for (id, peer) in &self.view.peers {
+            let lag = leading.and_then(|status| {
+                let follower = status.peers.iter().find(|follower| follower.id == *id)?;
+                Some(status.last.index.0.saturating_sub(follower.matched.0))
+            });
+            let healthy = leading.map(|status| self.view.unhealthy_reason(*id, status).is_none());
+            let stats = peer.link.stats();
+            metrics
+                .peer_metrics(*id)
+                .update(&stats, lag.unwrap_or(0), healthy);
         }
     }
 
@@ -347,21 +341,16 @@ impl<P: Ports> Group<P> {
                 _ if old.priority(id) != priority => &format!("has the priority {priority}"),
                 _ => continue,
             };
-            self.record(
-                HistoryKind::MemberChanged,
-                id,
-                &format!("node {id} {change}"),
-                None,
-            );
+            let cause = format!("node {id} {change}");
+            self.record(HistoryKind::MemberChanged, id, &cause, None);
         }
     }
 
     /// Starts timing writes that are about to be passed to the storage, and counts their bytes.
     pub(crate) fn on_writes_started(&mut self, persists: &[Persist]) {
         let Some(last) = persists.last() else { return };
-        self.observer
-            .pending_writes
-            .push_back((last.write, self.view.now.instant));
+        let now = self.view.now.instant;
+        self.observer.pending_writes.push_back((last.write, now));
 
         let bytes = persists
             .iter()
@@ -373,16 +362,14 @@ impl<P: Ports> Group<P> {
 
     /// Records the latency of the writes up to `through`, which became durable at `since`.
     pub(crate) fn on_writes_durable(&mut self, through: WriteId, since: Instant) {
-        let done = self
-            .observer
-            .pending_writes
-            .partition_point(|(write, _)| *write <= through);
+        let pending = &mut self.observer.pending_writes;
+        let done = pending.partition_point(|(write, _)| *write <= through);
         if done == 0 {
             return;
         }
 
-        let (_, oldest) = self.observer.pending_writes[0];
-        self.observer.pending_writes.drain(..done);
+        let (_, oldest) = pending[0];
+        pending.drain(..done);
 
         let took = since.saturating_duration_since(oldest);
         let writes = u32::try_from(done).unwrap_or(u32::MAX);

@@ -26,6 +26,7 @@ const MAX_OUTSTANDING: u64 = WINDOW;
 const SESSION_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The session that a node opens to give ids to proposals that have none. See the [module documentation](self).
+#[derive(Default)]
 pub(crate) struct OwnSession {
     /// After this time without use, the session may have expired.
     max_idle: Duration,
@@ -34,7 +35,9 @@ pub(crate) struct OwnSession {
     last_logged_error: Option<ProposeError>,
 }
 
+#[derive(Default)]
 enum OwnSessionState {
+    #[default]
     NotOpen,
     Opening,
     /// The cluster has reached its limit of sessions. The node tries again at `retry_at`.
@@ -63,8 +66,7 @@ impl OwnSession {
             // Use half the timeout as a safety margin: the log time runs no faster than the local clock, but a
             // proposal may take a while to reach the log.
             max_idle: timeout / 2,
-            state: OwnSessionState::NotOpen,
-            last_logged_error: None,
+            ..Self::default()
         }
     }
 

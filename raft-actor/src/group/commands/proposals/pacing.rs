@@ -68,8 +68,8 @@ enum Phase {
     AwaitingCallers { count: usize, until: Instant },
 }
 
-impl BatchPacer {
-    pub(crate) fn new() -> Self {
+impl Default for BatchPacer {
+    fn default() -> Self {
         Self {
             pause_batches_left: 0,
             pause: INITIAL_PAUSE_BATCHES,
@@ -78,7 +78,9 @@ impl BatchPacer {
             is_majority_far: false,
         }
     }
+}
 
+impl BatchPacer {
     /// Updates the phase after an event. `has_uncommitted` is true if this node leads and has uncommitted entries. If
     /// the majority is far away, it is true only while the leader has unsynced entries. `outstanding` is the number of
     /// callers awaiting an answer. Returns how many proposals to wait for, if any.
@@ -296,7 +298,7 @@ mod tests {
 
     #[test]
     fn a_single_caller_never_waits() {
-        let mut pacer = BatchPacer::new();
+        let mut pacer = BatchPacer::default();
         let start = Instant::now();
         for _ in 0..100 {
             assert!(!pacer.should_hold(1, start));
@@ -308,7 +310,7 @@ mod tests {
 
     #[test]
     fn two_caller_groups_merge_into_one_batch() {
-        let mut pacer = BatchPacer::new();
+        let mut pacer = BatchPacer::default();
         let now = Instant::now();
         assert!(!pacer.should_hold(30, now));
         pacer.update_phase(true, 30, now);
@@ -326,7 +328,7 @@ mod tests {
 
     #[test]
     fn pacer_pauses_if_callers_do_not_propose_again() {
-        let mut pacer = BatchPacer::new();
+        let mut pacer = BatchPacer::default();
         let start = Instant::now();
         pacer.update_phase(true, 8, start);
         pacer.update_phase(false, 8, start);
@@ -351,7 +353,7 @@ mod tests {
 
     #[test]
     fn proposals_are_released_after_the_max_hold_time() {
-        let mut pacer = BatchPacer::new();
+        let mut pacer = BatchPacer::default();
         let start = Instant::now();
         pacer.update_phase(true, 8, start);
         assert!(pacer.should_hold(0, start), "no proposal is held yet");
@@ -362,7 +364,7 @@ mod tests {
 
     #[test]
     fn a_leader_with_distant_followers_waits_for_no_caller() {
-        let mut pacer = BatchPacer::new();
+        let mut pacer = BatchPacer::default();
         let now = Instant::now();
         pacer.is_majority_far = true;
         pacer.update_phase(true, 8, now);
@@ -373,7 +375,7 @@ mod tests {
 
     #[test]
     fn a_full_batch_is_not_held_back() {
-        let mut pacer = BatchPacer::new();
+        let mut pacer = BatchPacer::default();
         let now = Instant::now();
         pacer.update_phase(true, 1_000, now);
         assert!(!pacer.should_hold(MAX_HELD, now));
@@ -383,7 +385,7 @@ mod tests {
 
     #[test]
     fn no_batch_is_expected_after_callers_stop_proposing() {
-        let mut pacer = BatchPacer::new();
+        let mut pacer = BatchPacer::default();
         let start = Instant::now();
         pacer.update_phase(true, 1, start);
         pacer.update_phase(false, 1, start);
@@ -406,7 +408,7 @@ mod tests {
 
     #[test]
     fn a_late_proposal_resets_the_count_of_steady_rounds() {
-        let mut pacer = BatchPacer::new();
+        let mut pacer = BatchPacer::default();
         let start = Instant::now();
         let mut commit = |proposed_at: Instant| {
             pacer.update_phase(true, 1, start);

@@ -48,6 +48,7 @@ const MAX_IN_FLIGHT_BYTES: usize = 4 << 20;
 const FORWARD_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Holds the proposals that are not in this node's log yet, and routes them to the leader.
+#[derive(Default)]
 pub(crate) struct ProposalRouter {
     max_command_bytes: usize,
     pub(crate) own_session: OwnSession,
@@ -97,32 +98,13 @@ impl ProposalRouter {
     pub(crate) fn new(config: &crate::Config, starts: u64) -> Self {
         Self {
             max_command_bytes: config.max_command_bytes,
-            answer_sender: AnswerSender::default(),
             own_session: OwnSession::new(config.session_timeout),
             peer_budget_limits: (
                 config.max_pending_proposals,
                 config.max_pending_proposal_bytes,
             ),
-            peer_budgets: BTreeMap::new(),
-            peer_runs: BTreeMap::new(),
-            from_peers: Vec::new(),
-            last_id_session: None,
-            last_other_position: 0,
-            is_waiting_unsorted: false,
-            awaiting_id: VecDeque::new(),
-            waiting: VecDeque::new(),
-            forwarded: HashMap::new(),
-            forwarded_bytes: 0,
-            backoff: None,
             last_request: starts << REQUEST_COUNTER_BITS,
-            run: OwnRun {
-                term: Term(0),
-                first_request: 0,
-                state: RunState::Abandoned,
-            },
-            pacer: BatchPacer::new(),
-            is_hold_timer_set: false,
-            next_deadline: None,
+            ..Self::default()
         }
     }
 

@@ -5,7 +5,7 @@
 //! - An outvoted node keeps applying entries and keeps its whole log, so its state is still there to be trusted. It
 //!   serves again when a majority has the same responses, or when it no longer compares responses.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_core::LogIndex;
 
@@ -16,25 +16,7 @@ use crate::shared::integrity::Finding;
 use crate::shared::message::ToDelivery;
 
 /// An outvoted node logs the growth of its log at this size, and again each time the growth has doubled.
-const FIRST_LOGGED_GROWTH_BYTES: u64 = 1 << 20;
-
-pub(super) struct Findings {
-    /// The last entry at which this process has seen the replicas agree.
-    agreed: LogIndex,
-    /// When the current difference was found, or when this process started.
-    pub(super) differs_since: Instant,
-    next_logged_growth_bytes: u64,
-}
-
-impl Findings {
-    pub(super) fn new(now: Instant) -> Self {
-        Self {
-            agreed: LogIndex::ZERO,
-            differs_since: now,
-            next_logged_growth_bytes: FIRST_LOGGED_GROWTH_BYTES,
-        }
-    }
-}
+pub(super) const FIRST_LOGGED_GROWTH_BYTES: u64 = 1 << 20;
 
 impl<P: Ports> Group<P> {
     /// Publishes the notes with which this node has started.
@@ -72,7 +54,7 @@ impl<P: Ports> Group<P> {
 
         let difference = integrity.difference()?;
         Some(HealthWarning::ReplicasDiffer {
-            agreed: self.comparer.findings.agreed,
+            agreed: self.comparer.agreed,
             index: difference.index,
             is_in_minority: difference.is_in_minority,
             is_in_doubt: integrity.has_noted_doubt(),
@@ -148,7 +130,7 @@ impl<P: Ports> Group<P> {
                     tracing::info!(%index, "nothing was compared, because the state machine has no fingerprint, and `compare_responses` is off");
                 }
 
-                self.comparer.findings.agreed = index;
+                self.comparer.agreed = index;
                 self.end_decision();
                 if !found.has_ignored_difference() {
                     self.ports.deliver(ToDelivery::Agreed(index));
@@ -202,7 +184,7 @@ impl<P: Ports> Group<P> {
     /// Records a finding with which a difference can begin. Returns whether the finding has changed a note.
     pub(super) fn record_difference(&mut self, finding: Finding) -> bool {
         if self.view.integrity.difference().is_none() {
-            self.comparer.findings.differs_since = self.view.now.instant;
+            self.comparer.differs_since = self.view.now.instant;
         }
         self.record_finding(finding)
     }
@@ -215,8 +197,7 @@ impl<P: Ports> Group<P> {
         is_disputed: bool,
     ) {
         if self.view.has_machine && index > self.comparer.requests.decided_at {
-            let findings = &mut self.comparer.findings;
-            findings.agreed = findings.agreed.max(agreed);
+            self.comparer.agreed = self.comparer.agreed.max(agreed);
             self.record_difference(Finding::Tie { index, is_disputed });
         }
     }
@@ -251,9 +232,9 @@ impl<P: Ports> Group<P> {
     pub(super) fn log_growth_while_outvoted(&mut self) {
         let bytes = self.log_growth_bytes();
         if let Some(warning @ HealthWarning::Outvoted { .. }) = self.comparison_warning()
-            && bytes >= self.comparer.findings.next_logged_growth_bytes
+            && bytes >= self.comparer.next_logged_growth_bytes
         {
-            self.comparer.findings.next_logged_growth_bytes = bytes.saturating_mul(2);
+            self.comparer.next_logged_growth_bytes = bytes.saturating_mul(2);
             tracing::warn!("{warning}");
         }
     }

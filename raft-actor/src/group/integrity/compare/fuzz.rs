@@ -20,7 +20,7 @@ fn check<T: Debug + PartialEq + Serialize + DeserializeOwned>(tag: [u8; 2], data
     let Some(message) = decode::<T>(tag, data) else {
         return false;
     };
-    let encoded = encode(tag, &message).expect("a message can be encoded");
+    let encoded = encode(tag, &message);
     assert_eq!(decode(tag, &encoded), Some(message));
     true
 }

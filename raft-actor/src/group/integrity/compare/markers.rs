@@ -80,7 +80,7 @@ impl<P: Ports> Group<P> {
             && self.view.live_statuses().any(has_changed);
 
         // A command or an edit can also end a difference.
-        let since = comparer.findings.differs_since;
+        let since = comparer.differs_since;
         let checked_at = comparer.busy_at.map_or(since, |at| at.max(since));
         let is_recheck_due = differs
             && !integrity.is_rebuilding()

@@ -67,7 +67,11 @@ pub(crate) struct Comparer {
     pub(crate) last_at: Option<Instant>,
     /// Since when this node, which is in [`doubt`], has had no voter to compare with.
     without_witness_since: Option<Instant>,
-    findings: findings::Findings,
+    /// The last entry at which this process has seen the replicas agree.
+    agreed: LogIndex,
+    /// When the current difference was found, or when this process started.
+    differs_since: Instant,
+    next_logged_growth_bytes: u64,
     requests: request::Requests,
     agreement_gauge: Gauge,
 }
@@ -91,7 +95,9 @@ impl Comparer {
             last: None,
             last_at: None,
             without_witness_since: None,
-            findings: findings::Findings::new(now),
+            agreed: LogIndex::ZERO,
+            differs_since: now,
+            next_logged_growth_bytes: findings::FIRST_LOGGED_GROWTH_BYTES,
             requests: request::Requests::default(),
             agreement_gauge,
         }

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The version and the kind are one byte each, and the rest is MessagePack. Kinds are never reused. Further kinds belong
-//! to [other protocols](crate::group::event_loop::manage).
+//! to [other messages](crate::group::view::messages).
 //!
 //! Invariant: a peer can request only what the application on that peer could request. These requests cannot make a
 //! node a member or a voter.
@@ -22,6 +22,7 @@ use serde_bytes::ByteBuf;
 use super::{LeaderAnswer, Op, Response};
 use crate::MembershipError;
 use crate::errors::CodecError;
+use crate::group::view::messages::append;
 use crate::members::{MemberRole, MemberStatus, Members, MembershipChanged};
 use crate::message::status::{FailureTolerance, UnhealthyReason};
 use crate::monitoring::ReplicationProgress;
@@ -116,11 +117,10 @@ fn decode_reason(number: u8, text: String, entries: u64) -> Result<UnhealthyReas
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Undecodable;
 
-fn encode_body<T: Serialize>(kind: u8, body: &T) -> Result<Bytes, CodecError> {
+fn encode_body<T: Serialize>(kind: u8, body: &T) -> Bytes {
     let mut bytes = vec![VERSION, kind];
-    rmp_serde::encode::write(&mut bytes, body)
-        .map_err(|error| CodecError::Encode(error.to_string()))?;
-    Ok(bytes.into())
+    append(&mut bytes, body);
+    bytes.into()
 }
 
 fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Undecodable> {
@@ -131,7 +131,7 @@ fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Undecodable> {
 type WireSteps = Vec<(u8, NodeId, u32)>;
 
 impl Op {
-    pub(crate) fn encode(&self) -> Result<Bytes, CodecError> {
+    pub(crate) fn encode(&self) -> Bytes {
         match self {
             Self::Change { steps, forced } => {
                 let steps: WireSteps = steps
@@ -172,7 +172,7 @@ impl Op {
 
 impl LeaderAnswer {
     /// Encodes the answer. Returns `None` if the answer is an error that is never sent to other nodes.
-    pub(crate) fn encode(&self) -> Option<Result<Bytes, CodecError>> {
+    pub(crate) fn encode(&self) -> Option<Bytes> {
         Some(match self {
             Self::Success(Response::Changed(done)) => {
                 let configuration = ByteBuf::from(done.configuration.encode());

@@ -13,7 +13,8 @@ use raft_net::Frame;
 
 use crate::ClusterReport;
 use crate::errors::NodeEnded;
-use crate::group::view::messages::summary::{self, Summary};
+use crate::group::view::messages::SUMMARY_TAG;
+use crate::group::view::messages::summary::Summary;
 use crate::group::view::replication::Replication;
 use crate::group::{Group, Peer, Ports, StatusReport, Task};
 use crate::message::reply::Reply;
@@ -104,7 +105,7 @@ impl<P: Ports> Group<P> {
 
     fn ask_peers(&mut self) {
         for id in self.view.peers.keys().copied().collect::<Vec<_>>() {
-            if self.send_tagged(id, Ok(Bytes::from_static(&summary::TAG)))
+            if self.send_tagged(id, Bytes::from_static(&SUMMARY_TAG))
                 && let Some(peer) = self.view.peers.get_mut(&id)
             {
                 peer.record.asked_at.get_or_insert(self.view.now.instant);
@@ -113,8 +114,8 @@ impl<P: Ports> Group<P> {
     }
 
     pub(crate) fn send_summary(&mut self, to: NodeId) {
-        let summary = self.summary().encode();
-        self.send_encoded(to, |data| Frame::Managed { request: 0, data }, summary);
+        let data = self.summary().encode();
+        self.send_frame(to, Frame::Managed { request: 0, data });
     }
 
     /// Handles a peer's answer. If it cannot be decoded, the previous answer stays.

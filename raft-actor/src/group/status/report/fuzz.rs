@@ -27,7 +27,7 @@ pub(crate) fn check_summary(data: &[u8]) -> bool {
     assert!(summary.url.iter().all(|url| url.starts_with("http")));
     assert!(summary.events.len() <= MAX_SHARED_EVENTS);
 
-    let encoded = summary.encode().expect("a summary can be encoded");
+    let encoded = summary.encode();
     assert_eq!(Summary::decode(&encoded), Some(summary));
     true
 }

@@ -53,7 +53,7 @@ async fn only_connected_peers_are_asked_and_only_their_answers_count() {
     let mut node = node_with_an_offline_peer();
     let (asked, mut report) = ask(&mut node, 0);
     assert_eq!(asked, [ONLINE]);
-    let answer = node.group().summary().encode().unwrap();
+    let answer = node.group().summary().encode();
     node.group().on_summary(OFFLINE, &answer);
     assert!(report.try_recv().is_err());
     node.group().on_summary(ONLINE, &answer);

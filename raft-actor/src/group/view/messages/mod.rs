@@ -13,8 +13,8 @@ pub(crate) mod summary;
 use bytes::Bytes;
 use raft_core::NodeId;
 use raft_net::Frame;
+use serde::Serialize;
 
-use crate::errors::CodecError;
 use crate::group::{Group, Ports};
 use crate::shared::link::Urgency;
 
@@ -30,38 +30,26 @@ pub(crate) const MAX_REASON_BYTES: usize = 200;
 
 impl<P: Ports> Group<P> {
     /// Sends a frame to a peer. Returns `false` if this is not possible at the moment.
-    pub(crate) fn send_encoded(
-        &mut self,
-        to: NodeId,
-        frame: impl FnOnce(Bytes) -> Frame,
-        data: Result<Bytes, CodecError>,
-    ) -> bool {
-        let Some(peer) = self.view.peers.get(&to).filter(|peer| peer.connected) else {
-            return false;
-        };
-
-        match data {
-            Ok(data) => self
-                .ports
-                .send(&peer.link, frame(data), Urgency::Batched)
-                .is_ok(),
-            Err(error) => {
-                tracing::error!(peer = %to, "cannot send a request or its answer: {error}");
-                false
-            }
-        }
+    pub(crate) fn send_frame(&mut self, to: NodeId, frame: Frame) -> bool {
+        let peer = self.view.peers.get(&to).filter(|peer| peer.connected);
+        peer.is_some_and(|peer| self.ports.send(&peer.link, frame, Urgency::Batched).is_ok())
     }
 
-    /// Sends data that begins with its tag. Returns `false` if this is not possible at the moment.
-    pub(crate) fn send_tagged(&mut self, to: NodeId, data: Result<Bytes, CodecError>) -> bool {
-        self.send_encoded(to, |data| Frame::Manage { request: 0, data }, data)
+    /// Sends data that begins with its tag.
+    pub(crate) fn send_tagged(&mut self, to: NodeId, data: Bytes) -> bool {
+        self.send_frame(to, Frame::Manage { request: 0, data })
     }
 
-    pub(crate) fn send_to_all(&mut self, data: &Result<Bytes, CodecError>) {
+    pub(crate) fn send_to_all(&mut self, data: &Bytes) {
         for id in self.view.peers.keys().copied().collect::<Vec<_>>() {
             self.send_tagged(id, data.clone());
         }
     }
+}
+
+/// Appends `value` as MessagePack, in which a struct is an array.
+pub(crate) fn append(bytes: &mut Vec<u8>, value: &impl Serialize) {
+    rmp_serde::encode::write(bytes, value).expect("plain values can be encoded into memory");
 }
 
 /// The longest prefix of `text` that fits into [`MAX_REASON_BYTES`].

@@ -8,7 +8,6 @@ use raft_core::{LogIndex, NodeId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::errors::CodecError;
 use crate::group::{Group, GroupView, Ports};
 use crate::machine::fingerprint::Parts;
 
@@ -141,11 +140,11 @@ impl<L> GroupView<L> {
     }
 }
 
-pub(crate) fn encode(tag: [u8; 2], value: &impl Serialize) -> Result<Bytes, CodecError> {
+pub(crate) fn encode(tag: [u8; 2], value: &impl Serialize) -> Bytes {
     let mut bytes = tag.to_vec();
     rmp_serde::encode::write_named(&mut bytes, value)
-        .map_err(|error| CodecError::Encode(error.to_string()))?;
-    Ok(bytes.into())
+        .expect("plain values can be encoded into memory");
+    bytes.into()
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(tag: [u8; 2], data: &[u8]) -> Option<T> {

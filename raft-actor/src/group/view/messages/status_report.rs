@@ -6,8 +6,8 @@ use bytes::Bytes;
 use raft_core::{LogId, LogIndex};
 use serde::{Deserialize, Serialize};
 
+use super::{STATUS_REPORT_TAG, append};
 use crate::group::view::log_clock::LogTime;
-use crate::group::view::messages::STATUS_REPORT_TAG as REPORT_TAG;
 use crate::message::labels::Labels;
 
 /// How often a node sends a status report to its peers.
@@ -16,7 +16,7 @@ pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// The status that a node periodically sends to its peers. It is not answered. The encoding has these parts, and later
 /// versions can append more:
 ///
-/// - [`REPORT_TAG`]
+/// - [`STATUS_REPORT_TAG`]
 /// - a MessagePack array of the fields up to `library`
 /// - `last`, `best` and `is_damaged`, as separate values
 /// - the sender's [labels](crate::group::status::labels), or nil
@@ -64,30 +64,26 @@ pub(crate) struct StatusReport {
 }
 
 impl StatusReport {
-    pub(crate) fn encode(
-        &self,
-        labels: Option<&Labels>,
-    ) -> Result<Bytes, crate::errors::CodecError> {
-        let mut bytes = REPORT_TAG.to_vec();
-        rmp_serde::encode::write(&mut bytes, self)
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.last))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.best))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.is_damaged))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &labels))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.has_failed_snapshot))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.is_stopping))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.unix_time_ms))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.has_wrong_clock))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.holds_switch))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.snapshot_bytes))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.is_idle))
-            .map_err(|error| crate::errors::CodecError::Encode(error.to_string()))?;
-        Ok(bytes.into())
+    pub(crate) fn encode(&self, labels: Option<&Labels>) -> Bytes {
+        let mut bytes = STATUS_REPORT_TAG.to_vec();
+        append(&mut bytes, self);
+        append(&mut bytes, &self.last);
+        append(&mut bytes, &self.best);
+        append(&mut bytes, &self.is_damaged);
+        append(&mut bytes, &labels);
+        append(&mut bytes, &self.has_failed_snapshot);
+        append(&mut bytes, &self.is_stopping);
+        append(&mut bytes, &self.unix_time_ms);
+        append(&mut bytes, &self.has_wrong_clock);
+        append(&mut bytes, &self.holds_switch);
+        append(&mut bytes, &self.snapshot_bytes);
+        append(&mut bytes, &self.is_idle);
+        bytes.into()
     }
 
     /// Returns the report and the sender's labels.
     pub(crate) fn decode(data: &[u8]) -> Option<(Self, Labels)> {
-        let mut rest = data.strip_prefix(&REPORT_TAG)?;
+        let mut rest = data.strip_prefix(&STATUS_REPORT_TAG)?;
         let mut report: Self = rmp_serde::from_read(&mut rest).ok()?;
         report.last = rmp_serde::from_read(&mut rest).ok()?;
         report.best = rmp_serde::from_read(&mut rest).ok()?;

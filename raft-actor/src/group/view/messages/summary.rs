@@ -1,6 +1,6 @@
 //! What a node tells a peer that makes a report.
 //!
-//! The request is [`TAG`] in a `Manage` frame. The answer is [`TAG`] and a [`Summary`] in a `Managed` frame. Structs
+//! The request is [`SUMMARY_TAG`] in a `Manage` frame. The answer is [`SUMMARY_TAG`] and a [`Summary`] in a `Managed` frame. Structs
 //! are encoded as MessagePack arrays, so the order of their fields must not change.
 //!
 //! Invariant: a decoded summary is safe to keep and to show. Its lists and texts are short, its texts have no control
@@ -14,9 +14,7 @@ use raft_core::membership::MEMBERS_MAX;
 use raft_core::{LogIndex, NodeId, Term};
 use serde::{Deserialize, Serialize};
 
-use crate::errors::CodecError;
-pub(crate) use crate::group::view::messages::SUMMARY_TAG as TAG;
-use crate::group::view::messages::clean_text;
+use super::{SUMMARY_TAG, append, clean_text};
 use crate::members::MemberRole;
 use crate::message::labels::is_valid_url;
 use crate::monitoring::{MemberWarning, UnhealthyReason, WarningUrgency};
@@ -115,23 +113,21 @@ impl SharedWarning {
 }
 
 impl Summary {
-    pub(crate) fn encode(&self) -> Result<Bytes, CodecError> {
-        let mut bytes = TAG.to_vec();
-        rmp_serde::encode::write(&mut bytes, self)
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &(self.missing_disk_bytes,)))
-            .map_err(|error| CodecError::Encode(error.to_string()))?;
-
+    pub(crate) fn encode(&self) -> Bytes {
         let warnings: Vec<_> = self.warnings.iter().map(SharedWarning::new).collect();
-        rmp_serde::encode::write(&mut bytes, &self.secret_fingerprints)
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &warnings))
-            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.obstacle))
-            .map_err(|error| CodecError::Encode(error.to_string()))?;
-        Ok(bytes.into())
+
+        let mut bytes = SUMMARY_TAG.to_vec();
+        append(&mut bytes, self);
+        append(&mut bytes, &(self.missing_disk_bytes,));
+        append(&mut bytes, &self.secret_fingerprints);
+        append(&mut bytes, &warnings);
+        append(&mut bytes, &self.obstacle);
+        bytes.into()
     }
 
     /// Decodes an answer, whose length the connection has limited. Later versions can append bytes.
     pub(crate) fn decode(data: &[u8]) -> Option<Self> {
-        let mut rest = data.strip_prefix(&TAG)?;
+        let mut rest = data.strip_prefix(&SUMMARY_TAG)?;
         let mut summary: Self = rmp_serde::from_read(&mut rest).ok()?;
         let (missing_disk_bytes,): (Option<u64>,) = rmp_serde::from_read(&mut rest).ok()?;
         summary.missing_disk_bytes = missing_disk_bytes;

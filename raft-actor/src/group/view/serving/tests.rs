@@ -57,14 +57,14 @@ fn the_report_encoding_is_stable_and_allows_appended_bytes() {
         1, 6, 0x96, 0xc3, 0xc2, 10, 8, 0x92, 3, 4, 2, 0x92, 3, 11, 7, 0xc2, 0xc0, 0xc3, 0xc2, 0,
         0xc2, 0xc2, 0, 0xc2,
     ];
-    assert_eq!(report.encode(None).unwrap(), bytes[..]);
+    assert_eq!(report.encode(None), bytes[..]);
 
     let receiving = StatusReport {
         snapshot_bytes: 5,
         is_idle: true,
         ..report
     };
-    let encoded = receiving.encode(None).unwrap();
+    let encoded = receiving.encode(None);
     assert_eq!(encoded, [&bytes[..22], b"\x05\xc3"].concat());
     assert_eq!(
         StatusReport::decode(&encoded),
@@ -86,7 +86,7 @@ fn the_report_encoding_is_stable_and_allows_appended_bytes() {
     report.unix_time_ms = 9;
     report.has_wrong_clock = true;
     report.holds_switch = true;
-    let labelled = report.encode(Some(&labels)).unwrap();
+    let labelled = report.encode(Some(&labels));
     assert_eq!(
         labelled[16..],
         *b"\x81\xa1a\xa1b\xc3\xc3\x09\xc3\xc3\x00\xc2"

@@ -34,6 +34,7 @@ impl RunMark {
 }
 
 /// The latest run that this node has forwarded.
+#[derive(Default)]
 pub(super) struct OwnRun {
     /// The last term in which this node knew a leader.
     pub(super) term: Term,
@@ -42,13 +43,14 @@ pub(super) struct OwnRun {
     pub(super) state: RunState,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum RunState {
     /// The next proposal continues the run.
     Open,
     /// The next proposal begins a new run, once this one is answered.
     Ended,
     /// The next proposal begins a new run at once.
+    #[default]
     Abandoned,
 }
 

@@ -11,7 +11,7 @@ fn node_ids<const N: usize>(ids: [u64; N]) -> Vec<NodeId> {
 }
 
 fn assert_round_trip(outcome: &LeaderAnswer) {
-    let bytes = outcome.encode().unwrap().unwrap();
+    let bytes = outcome.encode().unwrap();
     assert_eq!(LeaderAnswer::decode(&bytes).as_ref(), Ok(outcome));
     for len in 0..bytes.len() {
         assert_eq!(
@@ -46,7 +46,7 @@ fn requests_to_the_leader_are_decoded_as_they_were_encoded() {
         Op::Transfer { target: Some(id) },
         Op::GetMembers,
     ] {
-        let bytes = op.encode().unwrap();
+        let bytes = op.encode();
         assert!(bytes.len() <= raft_net::MANAGE_LEN_MAX, "{}", bytes.len());
         assert_eq!(Op::decode(&bytes).as_ref(), Ok(&op));
         assert_eq!(
@@ -74,16 +74,16 @@ fn peers_cannot_add_members_or_voters() {
         steps: Vec::new(),
         forced: false,
     };
-    assert_eq!(Op::decode(&op.encode().unwrap()), Ok(none));
+    assert_eq!(Op::decode(&op.encode()), Ok(none));
 
     for kind in [0, 5, 255] {
         let steps: WireSteps = vec![(kind, NodeId(9), 0)];
-        let bytes = encode_body(KIND_CHANGE, &(steps, false)).unwrap();
+        let bytes = encode_body(KIND_CHANGE, &(steps, false));
         assert_eq!(Op::decode(&bytes), Err(Undecodable));
     }
 
     let many: WireSteps = vec![(1, NodeId(1), 0); MAX_STEPS + 1];
-    let bytes = encode_body(KIND_CHANGE, &(many, false)).unwrap();
+    let bytes = encode_body(KIND_CHANGE, &(many, false));
     assert_eq!(Op::decode(&bytes), Err(Undecodable));
 
     // The inputs are an unknown version, an unknown request, and truncated or empty data.
@@ -203,7 +203,7 @@ fn largest_members() -> Members {
 #[test]
 fn the_largest_member_list_fits_the_size_limit() {
     let outcome = LeaderAnswer::Success(Response::Members(largest_members()));
-    let bytes = outcome.encode().unwrap().unwrap();
+    let bytes = outcome.encode().unwrap();
     assert!(bytes.len() <= raft_net::MANAGED_LEN_MAX, "{}", bytes.len());
     assert_eq!(LeaderAnswer::decode(&bytes), Ok(outcome));
     let mut few = largest_members();

@@ -39,7 +39,7 @@ fn example() -> Summary {
 fn received(change: impl FnOnce(&mut Summary)) -> Option<Summary> {
     let mut summary = example();
     change(&mut summary);
-    Summary::decode(&summary.encode().unwrap())
+    Summary::decode(&summary.encode())
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn the_encoding_is_stable_and_allows_appended_bytes() {
         missing_disk_bytes: Some(18),
         ..example()
     };
-    assert_eq!(with_space.encode().unwrap(), bytes);
+    assert_eq!(with_space.encode(), bytes);
     assert_eq!(Summary::decode(bytes), Some(with_space.clone()));
     assert_eq!(
         Summary::decode(&[bytes, b"more"].concat()),
@@ -74,7 +74,6 @@ fn fingerprints_follow_in_a_third_array_and_are_cleaned() {
     assert!(
         with_secret
             .encode()
-            .unwrap()
             .ends_with(b"\x91\xc0\x91\xa2ab\x90\xc0")
     );
 
@@ -97,7 +96,7 @@ fn warnings_and_the_obstacle_come_last_and_survive_what_a_later_release_adds() {
         }),
         ..example()
     };
-    let bytes = summary.encode().unwrap();
+    let bytes = summary.encode();
     let start = bytes
         .strip_suffix(b"\x91\x93\xa1K\xa4wait\xa1t\x81\xa7blocked\x92\x07\x92\x08\x00")
         .unwrap();

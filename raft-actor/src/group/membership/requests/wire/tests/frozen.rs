@@ -171,7 +171,7 @@ fn sample_errors() -> Vec<(&'static str, MembershipError)> {
 fn the_encoding_of_administrative_requests_does_not_change() {
     let mut now = String::new();
     for (name, op) in sample_requests() {
-        let bytes = op.encode().unwrap();
+        let bytes = op.encode();
         assert_eq!(Op::decode(&bytes), Ok(op), "{name}");
         now += &format!("{name} {bytes:x}\n");
     }
@@ -180,7 +180,7 @@ fn the_encoding_of_administrative_requests_does_not_change() {
         .into_iter()
         .map(|(name, error)| (name, LeaderAnswer::Error(error)));
     for (name, outcome) in sample_answers().into_iter().chain(errors) {
-        let bytes = outcome.encode().unwrap().unwrap();
+        let bytes = outcome.encode().unwrap();
         assert_eq!(LeaderAnswer::decode(&bytes), Ok(outcome), "{name}");
         now += &format!("{name} {bytes:x}\n");
     }
