@@ -4,9 +4,9 @@
 //! through its [`Ports`]. It has no thread, socket, file or clock of its own, so a simulation can run it, and a process
 //! can have several.
 //!
-//! [`event_loop`] is the path that every event takes, and [`view`] is the state that all features read. Every other
-//! module is a feature, such as [`Changes`] or [`ProposalRouter`]. A feature keeps its state in a field of the group,
-//! and its methods of `Group` in the same module as that state.
+//! The folders are layers. From the top, they are [`event_loop`], [`status`], [`leadership`], [`integrity`], [`snapshots`],
+//! [`membership`], [`commands`] and [`view`]. Each uses only those below it, which `scripts/layers` checks. The one exception
+//! is [`Group::step`]. A feature keeps its state in a field of the group, and only its own folder can look inside that state.
 //!
 //! Invariants:
 //! - Every event takes the same path: [`Group::handle`]. No handler has to remember what comes before and after it.
@@ -111,7 +111,7 @@ pub(crate) struct Group<P: Ports> {
     clock_warning: ClockWarning,
 
     health: HealthMonitor,
-    pub(crate) observer: StatusPublisher,
+    observer: StatusPublisher,
     reporter: Reporter,
 
     stop_waiters: StopWaiters,

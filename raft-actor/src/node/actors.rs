@@ -53,7 +53,7 @@ pub(super) fn create_actors(
     let id = start.view.id;
     let config = start.view.config.clone();
     let shared = start.create_handles(store.as_ref(), config.max_unapplied_bytes, Instant::now());
-    super::resources::watch_folder(&shared.incoming_snapshots.space, &shared.memory);
+    super::resources::watch_folder(&start.space, &shared.memory);
 
     let has_machine = replica.has_machine();
     let has_database = replica.journal.is_some();

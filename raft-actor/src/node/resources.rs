@@ -31,11 +31,11 @@ pub(super) fn watch_folder(monitor: &Arc<SpaceMonitor>, memory: &SharedMemory) {
 
     actix_rt::spawn(async move {
         while let Some(space) = monitor.upgrade()
-            && space.folder.is_some()
+            && space.folder().is_some()
         {
             let found = actix_rt::task::spawn_blocking(move || {
                 space.update();
-                if space.folder.as_deref().is_some_and(set_aside::exists) {
+                if space.folder().is_some_and(set_aside::exists) {
                     vec![HealthWarning::StateSetAside]
                 } else {
                     Vec::new()

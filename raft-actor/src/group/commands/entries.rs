@@ -52,7 +52,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Appends encoded requests, after a clock entry if one is due. The result describes only the requests.
-    pub(crate) fn append_requests(&mut self, mut requests: Vec<Bytes>) -> Option<Proposed> {
+    pub(super) fn append_requests(&mut self, mut requests: Vec<Bytes>) -> Option<Proposed> {
         let reading = self.read_clock();
         if !self.is_reading_due(reading) {
             return self.step(Input::Propose(requests));
@@ -73,7 +73,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Appends the entry that switches the cluster to `versions`.
-    pub(crate) fn append_switch(&mut self, versions: Versions) -> Option<Proposed> {
+    pub(super) fn append_switch(&mut self, versions: Versions) -> Option<Proposed> {
         let reading = self.read_clock();
         if versions.library >= TIME_OF_DAY_VERSION {
             self.append_with_reading(vec![reading.to_switch(versions)], reading)

@@ -1,4 +1,4 @@
-//! Proposals, reads, and the entries that a leader appends by itself.
+//! How proposals reach the log, how reads are confirmed, and the entries that a leader appends by itself.
 
 pub(crate) mod entries;
 pub(crate) mod proposals;

@@ -64,11 +64,7 @@ impl UpgradeState {
     }
 
     /// Returns the versions that the cluster should switch to now, if this node is the leader and a switch is due.
-    pub(crate) fn next_due<L>(
-        &self,
-        view: &GroupView<L>,
-        progress: &ApplyProgress,
-    ) -> Option<Versions> {
+    fn next_due<L>(&self, view: &GroupView<L>, progress: &ApplyProgress) -> Option<Versions> {
         let is_behind = progress.supported != progress.versions && !progress.is_waiting_for_upgrade;
         if !is_behind || !view.leads() {
             return None;
@@ -179,7 +175,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Whether this node leads, and its log may have an unapplied switch to a newer version of the state machine.
-    pub(crate) fn may_have_unapplied_switch(&self) -> bool {
+    pub(super) fn may_have_unapplied_switch(&self) -> bool {
         let view = &self.view;
         if !view.is_switch_pending() || !view.leads() {
             return false;

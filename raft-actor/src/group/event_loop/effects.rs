@@ -1,7 +1,7 @@
 //! How inputs reach the protocol, and how its effects are carried out.
 //!
 //! Invariants:
-//! - [`Group::step`] is the only caller of [`Raft::step`].
+//! - [`Group::step`] is the only caller of [`Raft::step`](raft_core::Raft::step), and the only method that lower layers call.
 //! - Effects are carried out at once, so that entries are on their way to the followers before this node's own disk
 //!   writes them.
 //! - After each event, the order is fixed: writes, committed entries, and then the commit index for idle followers.
@@ -140,7 +140,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Handles a frame from a peer.
-    pub(crate) fn handle_frame(&mut self, from: NodeId, frame: Frame) {
+    pub(super) fn handle_frame(&mut self, from: NodeId, frame: Frame) {
         match frame {
             Frame::Raft(Message::Open(OpenMessage::PreVote(vote)))
                 if self.ignores_pre_vote(from, &vote) => {}

@@ -23,9 +23,9 @@ const STORE_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The callers that are waiting for the node to stop.
 #[derive(Default)]
 pub(crate) struct StopWaiters {
-    pub(crate) waiting_for_node: Vec<Reply<NodeEnding>>,
+    pub(super) waiting_for_node: Vec<Reply<NodeEnding>>,
     /// The callers that wait until all components of the node have stopped as well.
-    pub(crate) components: Vec<Reply<NodeEnding>>,
+    pub(super) components: Vec<Reply<NodeEnding>>,
 }
 
 fn answer_all(callers: &mut Vec<Reply<NodeEnding>>, result: &NodeEnding) {
@@ -36,7 +36,7 @@ fn answer_all(callers: &mut Vec<Reply<NodeEnding>>, result: &NodeEnding) {
 
 impl<P: Ports> Group<P> {
     /// Fails the node if one of its components has stopped unexpectedly, for example because of a panic.
-    pub(crate) fn check_components(&mut self) {
+    pub(super) fn check_components(&mut self) {
         self.advance_shutdown();
 
         if let Lifecycle::Failed {
@@ -147,7 +147,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Begins a shutdown. Proposals and reads that arrived before it are sent first.
-    pub(crate) fn begin_shutdown(&mut self) {
+    pub(super) fn begin_shutdown(&mut self) {
         self.flush_all_proposals();
         self.router.stop_waiting_for_ids();
         self.flush_all_proposals();
@@ -193,7 +193,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Finishes stopping the node once all its components have stopped and its address and data folder are free.
-    pub(crate) fn on_components_closed(&mut self, result: NodeEnding) {
+    pub(super) fn on_components_closed(&mut self, result: NodeEnding) {
         if let Err(error) = &result {
             tracing::error!("could not close the node cleanly: {error}");
         }
@@ -265,7 +265,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Handles the result of writing the cluster id or the members to disk.
-    pub(crate) fn on_metadata_written(
+    pub(super) fn on_metadata_written(
         &mut self,
         then: AfterMetadataWrite,
         result: Result<(), StorageError>,
@@ -282,7 +282,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Stops the node, now that its removal is recorded on disk.
-    pub(crate) fn stop_after_removal(&mut self) {
+    fn stop_after_removal(&mut self) {
         self.view.config.steps.reach(Step::LeaveRecorded);
         if self.view.raft().is_none() {
             return; // The node has failed in the meantime.

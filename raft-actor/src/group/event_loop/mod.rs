@@ -1,7 +1,7 @@
 //! The event loop of a [`Group`](super::Group): the path that every event takes.
 //!
-//! Read `event` and `ports` first: they describe what can happen to a group, and what it can do. `turn` has the steps
-//! around every event, `dispatch` calls the features, and `effects` carries out the protocol's effects.
+//! Read `event` first: it describes what can happen to a group. `turn` has the steps around every event, `dispatch` calls
+//! the features, and `effects` carries out the protocol's effects.
 
 pub(crate) mod dispatch;
 pub(crate) mod effects;

@@ -53,7 +53,7 @@ pub(crate) struct RecoveredGroup<L> {
     pub(crate) snapshot: StoredSnapshot,
     /// The index of the last entry in the log.
     pub(crate) last_index: LogIndex,
-    space: Arc<SpaceMonitor>,
+    pub(crate) space: Arc<SpaceMonitor>,
 }
 
 /// The state that a group shares with the other components of its node.
@@ -210,6 +210,8 @@ impl<L: Link> RecoveredGroup<L> {
         let memory = Arc::new(SharedMemory::new(max_unapplied_bytes));
         let stop_failures = memory.stop_failures.clone();
         let queue = ProposalQueue::new(&self.view.config, &metrics, stop_failures, now);
+        let space = Arc::clone(&self.space);
+        let incoming = IncomingSnapshots::new(store.snapshots(), self.view.has_machine, space);
 
         GroupHandles {
             queue: Rc::new(queue),
@@ -217,12 +219,7 @@ impl<L: Link> RecoveredGroup<L> {
             published_state: Rc::default(),
             memory,
             snapshot_progress: SnapshotProgress::default(),
-            incoming_snapshots: Arc::new(IncomingSnapshots {
-                snapshots: store.snapshots(),
-                has_machine: self.view.has_machine,
-                filter: Arc::default(),
-                space: Arc::clone(&self.space),
-            }),
+            incoming_snapshots: Arc::new(incoming),
         }
     }
 

@@ -1,4 +1,5 @@
-//! The detectors that report to `Integrity`.
+//! Checks the state, and reports each finding to [`Integrity`](crate::shared::integrity::Integrity), which alone decides
+//! what follows from it.
 
 pub(crate) mod compare;
 pub(crate) mod conversion;

@@ -6,9 +6,9 @@ use crate::group::GroupView;
 use crate::monitoring::HealthWarning;
 
 /// A node warns if its clock is this far from the clocks of most peers. The rest of 5 s allows for a report's delay.
-pub(crate) const MAX_CLOCK_ERROR_MS: u64 = 4500;
+pub(super) const MAX_CLOCK_ERROR_MS: u64 = 4500;
 /// A difference counts only if it lasts this long, because reports from before a pause can still arrive.
-pub(crate) const MIN_DIFFERENCE_TIME: Duration = Duration::from_secs(2);
+pub(super) const MIN_DIFFERENCE_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(crate) struct ClockWarning {

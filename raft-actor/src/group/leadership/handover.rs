@@ -33,7 +33,7 @@ const STALL_EXPIRY: u32 = 15;
 /// The recent terms in which another node led and could not serve, while this node could.
 #[derive(Default)]
 pub(crate) struct LeaderStalls {
-    pub(crate) count: u32,
+    count: u32,
     last_counted: Term,
     last_seen: Option<Instant>,
     /// When the current stall began.
@@ -86,7 +86,7 @@ pub(crate) struct HandoverState {
     stalled_since: Option<(Instant, bool)>,
     /// When another voter first became able to take over from this leader, which cannot serve requests.
     successor_ready_since: Option<Instant>,
-    pub(crate) stalls: LeaderStalls,
+    stalls: LeaderStalls,
     /// The earliest time at which a failed snapshot may cause the next transfer of the leadership.
     pub(super) next_snapshot_transfer_at: Instant,
     pub(super) next_damage_transfer_at: Instant,

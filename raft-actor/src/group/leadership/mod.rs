@@ -1,4 +1,4 @@
-//! Keeps the leadership on a node that can serve.
+//! Keeps the leadership on a node that [serves](crate::group::view::serving). [`successor`] lists the reasons for a transfer.
 
 pub(crate) mod clock_warning;
 pub(crate) mod handover;

@@ -1,6 +1,6 @@
-//! Chooses the node that takes over the leadership, whatever the reason for the transfer.
+//! Decides when a leader transfers the leadership by itself, and to which node.
 //!
-//! All transfers rank the healthy voters in the same way ([`GroupView::best_successor`]). Each automatic transfer also
+//! All transfers [rank](crate::group::membership::ranking) the healthy voters in the same way. Each automatic transfer also
 //! has a [`Reason`], which excludes the voters that would be no better, or would pass the leadership on again.
 //!
 //! Invariants:
@@ -85,7 +85,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Transfers the leadership if there is a [successor](Self::successor). Returns whether the transfer has begun.
-    pub(crate) fn hand_over(&mut self, reason: Reason) -> bool {
+    pub(super) fn hand_over(&mut self, reason: Reason) -> bool {
         let Some(to) = self.successor(reason) else {
             return false;
         };

@@ -32,7 +32,7 @@ use crate::metrics::ChangeOutcome;
 const MAX_QUEUED_REQUESTS: usize = 64;
 
 /// How long a request stays queued unless it is repeated. Nodes repeat their requests every two seconds.
-pub(crate) const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The source of a membership change or leadership transfer. The result is sent to this source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

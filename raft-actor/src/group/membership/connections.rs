@@ -341,7 +341,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Disconnects from a node, and discards the state of everything that was in progress with that node.
-    pub(crate) fn disconnect_from(&mut self, id: NodeId) {
+    pub(super) fn disconnect_from(&mut self, id: NodeId) {
         let Some(peer) = self.view.peers.remove(&id) else {
             return;
         };
@@ -371,7 +371,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Handles an incoming connection. A node that is not yet known as a member is added as a provisional peer.
-    pub(crate) fn add_provisional_peer(&mut self, id: NodeId) {
+    pub(super) fn add_provisional_peer(&mut self, id: NodeId) {
         if self.view.peers.contains_key(&id) || self.view.raft().is_none() {
             return;
         }
@@ -385,7 +385,7 @@ impl<P: Ports> Group<P> {
 
     /// Handles the end of an incoming connection. The peer is removed if it is provisional, that is, not yet known as a
     /// member.
-    pub(crate) fn remove_provisional_peer(&mut self, id: NodeId) {
+    fn remove_provisional_peer(&mut self, id: NodeId) {
         if self.view.peers.get(&id).is_some_and(|p| p.is_provisional) {
             self.disconnect_from(id);
             self.send_peers_to_applier();

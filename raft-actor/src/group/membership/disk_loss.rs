@@ -45,23 +45,23 @@ impl DiskLossCheck {
     }
 
     /// Adds peers that must check whether this node's disk has lost acknowledged data.
-    pub(crate) fn add_pending_peers(&mut self, peers: impl Iterator<Item = NodeId>) {
+    pub(super) fn add_pending_peers(&mut self, peers: impl Iterator<Item = NodeId>) {
         self.pending_peers.extend(peers);
     }
 
     /// Records that `peer` has checked this node's disk and found no loss.
-    pub(crate) fn mark_verified_by(&mut self, peer: NodeId) {
+    pub(super) fn mark_verified_by(&mut self, peer: NodeId) {
         self.verified_by.insert(peer);
         self.stop_waiting_for(peer);
     }
 
     /// Whether `peer` has accepted this process.
-    pub(crate) fn is_verified_by(&self, peer: NodeId) -> bool {
+    pub(super) fn is_verified_by(&self, peer: NodeId) -> bool {
         self.verified_by.contains(&peer)
     }
 
     /// Stops waiting for `peer` to check this node's disk, because the peer has found no data loss or is unreachable.
-    pub(crate) fn stop_waiting_for(&mut self, peer: NodeId) {
+    pub(super) fn stop_waiting_for(&mut self, peer: NodeId) {
         self.pending_peers.remove(&peer);
     }
 
@@ -110,7 +110,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Fails if the member `peer` refuses it because this node's disk has lost acknowledged entries.
-    pub(crate) fn check_disk_loss(
+    pub(super) fn check_disk_loss(
         &mut self,
         peer: NodeId,
         refusal: &Refusal,

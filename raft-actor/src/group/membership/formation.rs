@@ -135,7 +135,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Sends the cluster's id and first members to the first members that may have missed them. Called once a second.
-    pub(crate) fn send_formation(&mut self) {
+    pub(super) fn send_formation(&mut self) {
         let Some(cluster) = self.view.cluster else {
             return;
         };

@@ -156,7 +156,7 @@ impl<P: Ports> Group<P> {
     /// The removal is certain if a majority of the other voters reports it, in any of three configurations: the latest
     /// one in the log, the committed one, or the one recorded on disk. All three are checked because some of the voters
     /// may also have been removed while this node was offline.
-    pub(crate) fn stop_if_removed(&mut self, refusal: &Refusal) -> bool {
+    pub(super) fn stop_if_removed(&mut self, refusal: &Refusal) -> bool {
         let view = &self.view;
         let node = view.id;
         if *refusal != (Refusal::Removed { node }) {

@@ -67,7 +67,7 @@ impl<L: Link> GroupView<L> {
 
     /// Whether this node has been the leader for twice the minimum election timeout, so that all healthy nodes have had
     /// time to answer.
-    pub(crate) fn knows_peer_health(&self) -> bool {
+    pub(super) fn knows_peer_health(&self) -> bool {
         let enough = self.offline_timeout();
         self.leader_since
             .is_some_and(|since| self.now.instant.saturating_duration_since(since) >= enough)
@@ -145,7 +145,7 @@ impl<L: Link> GroupView<L> {
     }
 
     /// The response to [`GetMembers`](crate::members::GetMembers), or `None` if this node is not the leader.
-    pub(crate) fn members_as_leader(&self) -> Option<Members> {
+    pub(super) fn members_as_leader(&self) -> Option<Members> {
         let raft = self.as_leader()?;
         let status = raft.status();
         let mut members = self.member_statuses(Some(&status));

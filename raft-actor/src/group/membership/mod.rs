@@ -1,7 +1,8 @@
 //! The members of the cluster, and how they change.
 //!
 //! Only the leader changes the membership, one change at a time (`changes`). Every node passes requests to the leader
-//! (`requests`), and can join (`joining`) and leave (`leaving`).
+//! (`requests`), and can join (`joining`) and leave (`leaving`). `formation` creates a cluster, and `connections`
+//! connects its members.
 
 pub(crate) mod changes;
 pub(crate) mod connections;

@@ -51,12 +51,12 @@ impl SnapshotSchedule {
     }
 
     /// Whether there is a snapshot, and it has the whole state.
-    pub(crate) fn has_full_snapshot(&self) -> bool {
+    pub(super) fn has_full_snapshot(&self) -> bool {
         self.is_full_through(LogIndex(1))
     }
 
     /// Whether the snapshot, if there is one, has the whole state and covers `index`.
-    pub(crate) fn is_full_through(&self, index: LogIndex) -> bool {
+    pub(super) fn is_full_through(&self, index: LogIndex) -> bool {
         !self.has_checkpoint() && self.snapshot_index >= index
     }
 }

@@ -15,15 +15,28 @@ use crate::machine::snapshot_file::{error_text, open};
 /// Receives snapshots from peers, and writes them to files.
 #[derive(Clone)]
 pub(crate) struct IncomingSnapshots {
-    pub(crate) snapshots: Arc<dyn Snapshots>,
+    snapshots: Arc<dyn Snapshots>,
     /// Whether this node has a state machine.
-    pub(crate) has_machine: bool,
-    pub(crate) filter: Arc<Mutex<SnapshotFilter>>,
-    pub(crate) space: Arc<SpaceMonitor>,
+    has_machine: bool,
+    filter: Arc<Mutex<SnapshotFilter>>,
+    space: Arc<SpaceMonitor>,
 }
 
 impl IncomingSnapshots {
-    pub(crate) fn lock_filter(&self) -> MutexGuard<'_, SnapshotFilter> {
+    pub(crate) fn new(
+        snapshots: Arc<dyn Snapshots>,
+        has_machine: bool,
+        space: Arc<SpaceMonitor>,
+    ) -> Self {
+        Self {
+            snapshots,
+            has_machine,
+            filter: Arc::default(),
+            space,
+        }
+    }
+
+    pub(super) fn lock_filter(&self) -> MutexGuard<'_, SnapshotFilter> {
         raft_net::lock(&self.filter)
     }
 }
@@ -32,17 +45,17 @@ impl IncomingSnapshots {
 /// refuse unneeded snapshots. Raft checks the accepted snapshots again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SnapshotFilter {
-    pub(crate) term: Term,
-    pub(crate) leader: Option<NodeId>,
+    pub(super) term: Term,
+    pub(super) leader: Option<NodeId>,
     /// The node needs no snapshot that ends at or before this index. During a [rebuild](crate::group::integrity::compare), this index can
     /// be lower than Raft's commit index.
-    pub(crate) commit_index: LogIndex,
+    pub(super) commit_index: LogIndex,
     /// Why the node accepts no snapshot at all.
-    pub(crate) refusal: Option<&'static str>,
-    pub(crate) cluster: Option<ClusterId>,
+    pub(super) refusal: Option<&'static str>,
+    pub(super) cluster: Option<ClusterId>,
     /// The sender and the last entry of a snapshot that was refused because this node has committed more. After its
     /// next event, the node checks that its log contains the same entry.
-    pub(crate) refused_snapshot: Option<(NodeId, LogId)>,
+    pub(super) refused_snapshot: Option<(NodeId, LogId)>,
 }
 
 impl SnapshotFilter {

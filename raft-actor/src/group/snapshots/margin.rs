@@ -59,7 +59,7 @@ fn allowed_bytes(config: &Config, is_on_disk: bool) -> u64 {
 
 /// Returns the size limit of the margin if the user has chosen the margin, so that it does not adapt to the room. A
 /// `keep_log` counts only if it asks for more than the default.
-pub(crate) fn fixed_bytes(config: &Config, is_on_disk: bool) -> Option<u64> {
+pub(super) fn fixed_bytes(config: &Config, is_on_disk: bool) -> Option<u64> {
     let is_fixed = has_own_margin_entries(config)
         || config.snapshot_margin_bytes.is_some()
         || config.keep_log.is_some_and(|age| age > DEFAULT_KEEP_LOG);

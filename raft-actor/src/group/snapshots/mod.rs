@@ -80,8 +80,8 @@ pub(crate) struct SnapshotSchedule {
     retention: Option<Retention>,
     checkpoints: Checkpoints,
     /// The last entry that the latest snapshot covers, its size, and how many bytes had been applied then.
-    pub(crate) snapshot_index: LogIndex,
-    pub(crate) snapshot_bytes: u64,
+    snapshot_index: LogIndex,
+    snapshot_bytes: u64,
     applied_bytes_at_snapshot: u64,
     stage: SnapshotStage,
     /// The kind of the snapshot in progress.
@@ -181,12 +181,12 @@ impl SnapshotSchedule {
         is_writing || !self.checkpoints.transfers.is_empty()
     }
 
-    pub(crate) fn is_older_than(&self, index: LogIndex) -> bool {
+    fn is_older_than(&self, index: LogIndex) -> bool {
         self.snapshot_index < index
     }
 
     /// Whether the snapshot that was started last is a checkpoint.
-    pub(crate) fn is_taking_checkpoint(&self) -> bool {
+    fn is_taking_checkpoint(&self) -> bool {
         self.kind == SnapshotKind::Checkpoint
     }
 
@@ -203,7 +203,7 @@ impl SnapshotSchedule {
     }
 
     /// Ends the warning and the pause after a failure whose cause a new database has removed.
-    pub(crate) fn forget_failures_from_damage(&mut self) {
+    fn forget_failures_from_damage(&mut self) {
         if self.failed_with.is_some() {
             self.failed_with = None;
             self.retries = Default::default();
@@ -501,7 +501,7 @@ impl<P: Ports> Group<P> {
 
     /// Removes a snapshot's file, unless a log write refers to the snapshot or is about to. If Raft has stopped, the
     /// file is removed at the next restart instead.
-    pub(crate) fn remove_if_unused(&mut self, last: LogId) {
+    fn remove_if_unused(&mut self, last: LogId) {
         let Some(raft) = self.view.raft() else { return };
         let is_being_taken = match self.snapshots.stage {
             SnapshotStage::Writing(at) | SnapshotStage::Recording(at) => at == last,
@@ -552,6 +552,18 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
+
+    impl SnapshotSchedule {
+        pub(crate) fn set_index(&mut self, index: LogIndex) {
+            self.snapshot_index = index;
+        }
+    }
+
+    impl rebuild::Rebuild {
+        pub(crate) fn has_planned_transfer(&self) -> bool {
+            !self.next_transfers.is_empty()
+        }
+    }
 
     fn new_schedule(id: u64, bytes: u64) -> SnapshotSchedule {
         let policy = crate::SnapshotPolicy::default();

@@ -38,11 +38,11 @@ pub(crate) struct Rebuild {
     /// The pause after the last attempt, or zero if that attempt has succeeded.
     pause: Duration,
     /// Whether only this node's responses differ from those of the trusted node. A restart forgets this.
-    pub(crate) has_trusted_state: bool,
+    has_trusted_state: bool,
     /// From this entry on, the snapshot that is being installed knows which commands were duplicates or were refused.
     first_tracked: LogIndex,
     /// When this leader may next send a snapshot to each outvoted peer.
-    pub(crate) next_transfers: BTreeMap<NodeId, Instant>,
+    pub(super) next_transfers: BTreeMap<NodeId, Instant>,
 }
 
 #[derive(Default)]
@@ -163,7 +163,7 @@ impl<P: Ports> Group<P> {
 
     /// Records a received snapshot without replacing the log. Does so only if this node waits for a snapshot to rebuild
     /// its state, and has committed the snapshot's entries.
-    pub(crate) fn record_snapshot_for_rebuild(&mut self, last: LogId) -> bool {
+    pub(super) fn record_snapshot_for_rebuild(&mut self, last: LogId) -> bool {
         let is_wanted = self
             .wanted_snapshot()
             .is_some_and(|after| last.index > after);

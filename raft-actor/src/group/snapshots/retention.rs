@@ -33,12 +33,12 @@ impl Retention {
     }
 
     /// Whether the log is too long, given that `since_snapshot` entries have been applied since the last snapshot.
-    pub(crate) fn is_exceeded(&self, since_snapshot: u64, now: Instant) -> bool {
+    pub(super) fn is_exceeded(&self, since_snapshot: u64, now: Instant) -> bool {
         since_snapshot >= self.max_excess_entries && self.paused_until.is_none_or(|at| now >= at)
     }
 
     /// Delays the next snapshot in proportion to `took`, the duration of the snapshot that has just finished.
-    pub(crate) fn on_snapshot_taken(&mut self, took: Duration, now: Instant) {
+    pub(super) fn on_snapshot_taken(&mut self, took: Duration, now: Instant) {
         self.paused_until = Some(now + (took * PAUSE_TO_DURATION_RATIO).max(MIN_SNAPSHOT_INTERVAL));
     }
 }

@@ -7,7 +7,7 @@
 //! - The file `reserve` gives up the space that a snapshot needs. It grows again when that snapshot is written or
 //!   restored.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use raft_core::LogIndex;
@@ -27,7 +27,7 @@ const RECOVERY_MEASUREMENTS: u32 = 60;
 /// Watches the disk of the data folder. Without a data folder, it reports nothing and rejects no snapshot.
 #[derive(Default)]
 pub(crate) struct SpaceMonitor {
-    pub(crate) folder: Option<PathBuf>,
+    folder: Option<PathBuf>,
     /// Set if the state is in a database.
     snapshot_space: Option<SnapshotSpaceFn>,
     /// The size limit of the margin, unless it adapts to the disk.
@@ -75,8 +75,12 @@ impl SpaceMonitor {
         }
     }
 
+    pub(crate) fn folder(&self) -> Option<&Path> {
+        self.folder.as_deref()
+    }
+
     fn measure(&self) -> Option<FolderSpace> {
-        FolderSpace::measure(self.folder.as_deref()?)
+        FolderSpace::measure(self.folder()?)
     }
 
     /// Measures the space for the log and for the next snapshot of this node. This blocks.
@@ -155,7 +159,7 @@ impl SpaceMonitor {
     }
 
     /// The disk space that the log can use: its current size and the free space, less the space for a snapshot.
-    pub(crate) fn log_room_bytes(&self) -> Option<u64> {
+    pub(super) fn log_room_bytes(&self) -> Option<u64> {
         lock(&self.state).log_room_bytes
     }
 
@@ -164,7 +168,7 @@ impl SpaceMonitor {
     }
 
     /// Checks whether a snapshot of `bytes` that ends at `last` can be received and restored. This blocks.
-    pub(crate) fn check_offer(&self, last: LogIndex, bytes: u64) -> Result<(), Space> {
+    pub(super) fn check_offer(&self, last: LogIndex, bytes: u64) -> Result<(), Space> {
         let _measuring = lock(&self.measuring);
         let space = self.measure().map(|folder| {
             // The new database replaces the old one, and is assumed to be as large as the snapshot.

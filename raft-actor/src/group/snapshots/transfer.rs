@@ -16,7 +16,7 @@ use crate::monitoring::HistoryKind;
 use crate::shared::link::Link;
 
 impl SnapshotSchedule {
-    pub(crate) fn is_sending_to(&self, id: NodeId) -> bool {
+    pub(super) fn is_sending_to(&self, id: NodeId) -> bool {
         self.checkpoints.transfers.contains(&id)
     }
 
@@ -125,7 +125,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Replaces the state with a received snapshot, or removes the snapshot if this node does not accept it.
-    pub(crate) fn install_snapshot(&mut self, arrived: SnapshotArrived, reply: Reply<bool>) {
+    pub(super) fn install_snapshot(&mut self, arrived: SnapshotArrived, reply: Reply<bool>) {
         let is_accepted = self.accepts_snapshot(&arrived);
         let SnapshotArrived { from, message, .. } = arrived;
         let last = message.snapshot.last;
@@ -145,7 +145,7 @@ impl<P: Ports> Group<P> {
         reply.send(is_used);
     }
 
-    pub(crate) fn record_snapshot_installed(&mut self, from: NodeId) {
+    fn record_snapshot_installed(&mut self, from: NodeId) {
         let cause = if self.view.integrity.gives_snapshots() {
             format!("node {from} no longer had the missing entries")
         } else {

@@ -25,17 +25,17 @@ pub(crate) struct HealthMonitor {
     /// The index of the entry for which the applier is beginning a transaction.
     beginning: Pending<u64>,
     tolerance: ToleranceMonitor,
-    pub(crate) leaderless: LeaderlessMonitor,
+    leaderless: LeaderlessMonitor,
 }
 
 impl HealthMonitor {
-    pub(crate) fn is_database_locked(&self) -> bool {
+    pub(super) fn is_database_locked(&self) -> bool {
         self.beginning
             .is_some_and(|(_, checks)| checks > SLOW_CHECKS)
     }
 
     /// Returns when the oldest pending disk write began, if it is slow.
-    pub(crate) fn slow_write_since(&self) -> Option<Instant> {
+    pub(super) fn slow_write_since(&self) -> Option<Instant> {
         let ((_, since), checks) = self.oldest_write?;
         (checks >= SLOW_CHECKS).then_some(since)
     }
@@ -84,7 +84,7 @@ fn log_changes(previous: &[HealthWarning], current: &[HealthWarning]) {
 
 impl<P: Ports> Group<P> {
     /// Publishes and logs what is wrong with this node. Called ten times a second.
-    pub(crate) fn check_health(&mut self) {
+    pub(super) fn check_health(&mut self) {
         let view = &self.view;
         let health = &mut self.health;
         let shared = &self.observer.shared;

@@ -63,7 +63,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Returns the labels of this node or a peer, if they are known.
-    pub(crate) fn labels_of(&self, id: NodeId) -> Option<Labels> {
+    pub(super) fn labels_of(&self, id: NodeId) -> Option<Labels> {
         match self.view.peers.get(&id) {
             Some(peer) => {
                 let mut labels = peer.record.labels.clone()?;

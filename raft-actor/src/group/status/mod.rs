@@ -1,4 +1,4 @@
-//! What a node publishes about itself and its cluster.
+//! What a node publishes about itself and its cluster. No lower layer depends on it.
 
 pub(crate) mod health;
 pub(crate) mod labels;

@@ -33,11 +33,11 @@ pub(crate) struct PublishedState {
     pub(crate) labels: watch::Sender<crate::members::ClusterLabels>,
     /// Why the node cannot [serve](crate::group::view::serving), if that is so.
     cannot_serve: RefCell<Option<NotReady>>,
-    pub(crate) missing_leader: RefCell<Option<MissingLeader>>,
+    pub(super) missing_leader: RefCell<Option<MissingLeader>>,
     /// All warnings of the node, as [`health`](super::health) has collected them.
-    pub(crate) warnings: RefCell<Vec<HealthWarning>>,
+    pub(super) warnings: RefCell<Vec<HealthWarning>>,
     /// Whether this node is the only member, and most of the listed nodes belong to another cluster.
-    pub(crate) is_outnumbered: Cell<bool>,
+    pub(super) is_outnumbered: Cell<bool>,
     /// The members whose priority does not count, for example because of a wrong clock.
     pub(crate) unfit_to_lead: RefCell<Vec<NodeId>>,
 }
@@ -108,7 +108,7 @@ struct ViewFingerprint {
 
 /// Updates [`PublishedState`], the tracing span and the metrics of a node.
 pub(crate) struct StatusPublisher {
-    pub(crate) shared: Rc<PublishedState>,
+    pub(super) shared: Rc<PublishedState>,
     view_fingerprint: Option<ViewFingerprint>,
     /// A copy of the published state, which can be read without a lock.
     leader_state: LeaderState,
@@ -119,7 +119,7 @@ pub(crate) struct StatusPublisher {
     configuration: Configuration,
     next_sample_at: Duration,
     /// The last write of each batch that is not durable yet, and when the batch was passed to the storage.
-    pub(crate) pending_writes: VecDeque<(WriteId, Instant)>,
+    pub(super) pending_writes: VecDeque<(WriteId, Instant)>,
 }
 
 impl StatusPublisher {
@@ -312,7 +312,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Records how the members have changed. A node that joins skips the changes from before it was added.
-    pub(crate) fn record_members(&mut self) {
+    fn record_members(&mut self) {
         let known = &mut self.observer.configuration;
         let new = match self.view.configuration() {
             Some(new) if !new.is_joint() && *new != *known => new.clone(),

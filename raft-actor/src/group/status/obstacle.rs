@@ -52,7 +52,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Returns the warning that the current obstacle causes.
-    pub(crate) fn obstacle_warning(&self) -> Option<HealthWarning> {
+    pub(super) fn obstacle_warning(&self) -> Option<HealthWarning> {
         match self.obstacle()? {
             Obstacle::DatabaseLocked => Some(HealthWarning::DatabaseLocked),
             // An outvoted node sets its state aside on the applier's thread.

@@ -1,4 +1,4 @@
-//! The state of a [`Group`](super::Group) that all components of the group can read.
+//! What all layers use: the state that belongs to no single feature, the [`ports`], and the [`messages`] between nodes.
 
 pub(crate) mod departure;
 pub(crate) mod history;

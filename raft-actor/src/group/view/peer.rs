@@ -45,7 +45,7 @@ pub(crate) struct Peer<L> {
 
 /// The maximum number of digests (hashes of applied results) per peer that wait to be compared. A peer sends ten per
 /// second.
-pub(crate) const MAX_PENDING_DIGESTS: usize = 16;
+const MAX_PENDING_DIGESTS: usize = 16;
 
 /// What reports need to know about one peer.
 #[derive(Default)]

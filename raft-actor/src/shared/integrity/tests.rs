@@ -1,4 +1,4 @@
-//! Tests each rule on its own. `group/compare/tests/frozen.rs` has the results for all combinations of notes.
+//! Tests each rule on its own. `group/integrity/compare/tests/frozen.rs` has the results for all combinations of notes.
 
 use raft_storage::notes::{
     COPY, DAMAGED, DECLARED_WRONG, DOUBT, FAILED_BATCH, MINORITY, OUTVOTED, REBUILD,

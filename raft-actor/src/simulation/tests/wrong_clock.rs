@@ -65,7 +65,7 @@ fn every_node_knows_that_the_priority_of_a_node_with_a_wrong_clock_does_not_coun
     cluster.run_for(SECOND);
 
     for id in cluster.ids() {
-        let published = &cluster[id].group().observer.shared;
+        let published = &cluster[id].published_state;
         assert_eq!(*published.unfit_to_lead.borrow(), [NodeId(1)], "node {id}");
     }
 }

@@ -55,8 +55,8 @@ enum OwnSessionState {
 
 /// The id for a proposal, and the tracker that records when the proposal's outcome is known.
 pub(crate) struct AssignedId {
-    pub(crate) id: ProposalId,
-    pub(crate) tracker: SequenceTracker,
+    pub(super) id: ProposalId,
+    pub(super) tracker: SequenceTracker,
 }
 
 impl OwnSession {
@@ -71,7 +71,7 @@ impl OwnSession {
     }
 
     /// Whether the cluster has room for a session, as far as this node knows. If not, proposals have no ids.
-    pub(crate) fn cluster_has_room(&mut self, now: Instant) -> bool {
+    pub(super) fn cluster_has_room(&mut self, now: Instant) -> bool {
         if let OwnSessionState::SessionLimitReached { retry_at } = self.state
             && retry_at <= now
         {
@@ -81,7 +81,7 @@ impl OwnSession {
     }
 
     /// Records that the session could not be opened. A repeated error is not logged again until a session has opened.
-    pub(crate) fn record_open_failure(&mut self, error: ProposeError, now: Instant) {
+    pub(super) fn record_open_failure(&mut self, error: ProposeError, now: Instant) {
         let is_full = error == ProposeError::TooManySessions;
         self.state = if is_full {
             let retry_at = now + SESSION_RETRY_DELAY;
@@ -118,7 +118,7 @@ impl OwnSession {
 
     /// Assigns ids for up to `count` proposals, or returns `None` if no session is open. The caller must use every id,
     /// because an unused id stays outstanding. If fewer than `count` ids are left, the session is retired.
-    pub(crate) fn next_ids(
+    pub(super) fn next_ids(
         &mut self,
         now: Instant,
         count: usize,
@@ -162,7 +162,7 @@ impl OwnSession {
     }
 
     /// Marks the session as opening if none exists. Returns true in that case, and the caller must then open it.
-    pub(crate) fn begin_opening(&mut self) -> bool {
+    pub(super) fn begin_opening(&mut self) -> bool {
         let should_open = matches!(self.state, OwnSessionState::NotOpen);
         if should_open {
             self.state = OwnSessionState::Opening;
@@ -180,11 +180,11 @@ impl OwnSession {
         }
     }
 
-    pub(crate) fn is_opening(&self) -> bool {
+    pub(super) fn is_opening(&self) -> bool {
         matches!(self.state, OwnSessionState::Opening)
     }
 
-    pub(crate) fn on_opened(&mut self, id: SessionId, now: Instant) {
+    pub(super) fn on_opened(&mut self, id: SessionId, now: Instant) {
         self.last_logged_error = None;
         self.state = OwnSessionState::Open {
             id,
@@ -198,7 +198,7 @@ impl OwnSession {
     }
 
     /// Stops using `session`, which the cluster has expired.
-    pub(crate) fn on_expired(&mut self, session: SessionId) {
+    pub(super) fn on_expired(&mut self, session: SessionId) {
         if matches!(&self.state, OwnSessionState::Open { id, .. } if *id == session) {
             self.state = OwnSessionState::NotOpen;
         }

@@ -28,15 +28,15 @@ use crate::group::{Group, Ports, WakeReason};
 use crate::shared::link::Link as _;
 
 /// The maximum number of proposals that the leader holds back to form a larger batch.
-pub(crate) const MAX_HELD: usize = 256;
+const MAX_HELD: usize = 256;
 /// The maximum total size of the proposals that the leader holds back to form a larger batch, in bytes.
-pub(crate) const MAX_HELD_BYTES: usize = 128 << 10;
+const MAX_HELD_BYTES: usize = 128 << 10;
 /// How long proposals are held back while the previous batch is uncommitted.
 const MAX_HOLD_TIME: Duration = Duration::from_millis(10);
 /// A follower is far away if it answers pings later than this.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(2);
 /// How long to wait for the next proposals of callers that were just answered.
-pub(crate) const MAX_CALLER_WAIT: Duration = Duration::from_millis(1);
+const MAX_CALLER_WAIT: Duration = Duration::from_millis(1);
 /// After callers have proposed again immediately after this many batches in a row, the leader expects them to keep
 /// doing so.
 const STEADY_ROUND_THRESHOLD: u32 = 64;
@@ -84,7 +84,7 @@ impl BatchPacer {
     /// Updates the phase after an event. `has_uncommitted` is true if this node leads and has uncommitted entries. If
     /// the majority is far away, it is true only while the leader has unsynced entries. `outstanding` is the number of
     /// callers awaiting an answer. Returns how many proposals to wait for, if any.
-    pub(crate) fn update_phase(
+    fn update_phase(
         &mut self,
         has_uncommitted: bool,
         outstanding: usize,
@@ -111,7 +111,7 @@ impl BatchPacer {
     }
 
     /// Whether to hold back the `queued_len` proposals that are in the queue.
-    pub(crate) fn should_hold(&mut self, queued_len: usize, now: Instant) -> bool {
+    fn should_hold(&mut self, queued_len: usize, now: Instant) -> bool {
         if self.pause_batches_left > 0 {
             self.pause_batches_left -= 1;
             return false;
@@ -148,12 +148,12 @@ impl BatchPacer {
     }
 
     /// Stops holding proposals back.
-    pub(crate) fn stop_holding(&mut self) {
+    fn stop_holding(&mut self) {
         self.phase = Phase::Idle;
     }
 
     /// Whether a batch is in the log but not committed.
-    pub(crate) fn has_uncommitted_batch(&self) -> bool {
+    fn has_uncommitted_batch(&self) -> bool {
         matches!(self.phase, Phase::Uncommitted { .. })
     }
 
@@ -165,7 +165,7 @@ impl BatchPacer {
 
     /// Whether callers have proposed again immediately for so many batches that a timer for releasing held proposals is
     /// not worth its cost. If the callers stop, the next tick releases the proposals.
-    pub(crate) fn is_steady(&self) -> bool {
+    fn is_steady(&self) -> bool {
         self.steady_rounds >= STEADY_ROUND_THRESHOLD
     }
 

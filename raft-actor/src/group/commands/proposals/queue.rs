@@ -251,7 +251,7 @@ impl ProposalQueue {
     }
 
     /// Creates the proposal that opens the node's own session. The queue's limits do not apply to it.
-    pub(crate) fn own_session_proposal(&self, to: ReplyTo, now: Instant) -> Option<Proposal> {
+    pub(super) fn own_session_proposal(&self, to: ReplyTo, now: Instant) -> Option<Proposal> {
         let request = Request::OpenSession {
             timeout_ms: clamped_session_timeout_ms(self.session_timeout),
         };
@@ -372,7 +372,7 @@ impl ProposalQueue {
     }
 
     /// Delays notifying the node until the queue holds `count` proposals. The setting lasts until a batch is taken.
-    pub(crate) fn notify_at_len(&self, count: usize) {
+    pub(super) fn notify_at_len(&self, count: usize) {
         self.notify_at_len.set(count);
     }
 
@@ -409,7 +409,7 @@ impl ProposalQueue {
     }
 
     /// The total size of the commands that are waiting for their outcome, in bytes.
-    pub(crate) fn waiting_bytes(&self) -> usize {
+    pub(super) fn waiting_bytes(&self) -> usize {
         self.budget.bytes()
     }
 

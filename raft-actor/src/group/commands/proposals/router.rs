@@ -51,7 +51,7 @@ const FORWARD_BACKOFF: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(crate) struct ProposalRouter {
     max_command_bytes: usize,
-    pub(crate) own_session: OwnSession,
+    pub(super) own_session: OwnSession,
     /// For each peer, the budget for the proposals that it has forwarded to this node.
     peer_budgets: BTreeMap<NodeId, Arc<Budget>>,
     /// The limits for each peer's budget: the number of proposals, and their total size in bytes.
@@ -78,10 +78,10 @@ pub(crate) struct ProposalRouter {
     backoff: Option<(NodeId, Instant)>,
     last_request: u64,
     run: OwnRun,
-    pub(crate) pacer: BatchPacer,
+    pub(super) pacer: BatchPacer,
     /// Whether the timer that releases held-back proposals is running
     /// ([`Ports::set_batch_timer`](crate::group::view::ports::Ports::set_batch_timer)).
-    pub(crate) is_hold_timer_set: bool,
+    pub(super) is_hold_timer_set: bool,
     /// A lower bound on the deadlines of all proposals in the router.
     next_deadline: Option<Instant>,
 }
@@ -125,7 +125,7 @@ impl ProposalRouter {
     }
 
     /// Keeps a proposal of this process until there is a leader.
-    pub(crate) fn wait_for_leader(&mut self, proposal: Proposal) {
+    pub(super) fn wait_for_leader(&mut self, proposal: Proposal) {
         self.track_deadline(proposal.waiter.deadline);
         if let Some(last) = self.waiting.back()
             && last.position > proposal.position
@@ -136,12 +136,12 @@ impl ProposalRouter {
     }
 
     /// Marks the node's session as opening if proposals need one. Returns true if the caller must now open the session.
-    pub(crate) fn begin_opening_session(&mut self) -> bool {
+    pub(super) fn begin_opening_session(&mut self) -> bool {
         !self.awaiting_id.is_empty() && self.own_session.begin_opening()
     }
 
     /// Builds the next frame to forward to the leader. Also returns how many waiting proposals the frame contains.
-    pub(crate) fn next_forward_frame(&mut self) -> (usize, Frame) {
+    pub(super) fn next_forward_frame(&mut self) -> (usize, Frame) {
         self.sort_waiting();
 
         let mut bytes = 0;
@@ -177,17 +177,17 @@ impl ProposalRouter {
     }
 
     /// Stops sending proposals to `node` for [`FORWARD_BACKOFF`], because it has refused or returned some.
-    pub(crate) fn back_off_from(&mut self, node: NodeId, now: Instant) {
+    fn back_off_from(&mut self, node: NodeId, now: Instant) {
         self.backoff = Some((node, now + FORWARD_BACKOFF));
     }
 
-    pub(crate) fn is_backing_off_from(&self, node: NodeId, now: Instant) -> bool {
+    fn is_backing_off_from(&self, node: NodeId, now: Instant) -> bool {
         self.backoff
             .is_some_and(|(backoff, until)| backoff == node && now < until)
     }
 
     /// Whether there are waiting proposals that may be sent to `leader` now.
-    pub(crate) fn may_forward(&self, leader: NodeId, now: Instant) -> bool {
+    pub(super) fn may_forward(&self, leader: NodeId, now: Instant) -> bool {
         !self.waiting.is_empty()
             && !self.is_backing_off_from(leader, now)
             && self.forwarded.len() < MAX_IN_FLIGHT
@@ -196,7 +196,7 @@ impl ProposalRouter {
     }
 
     /// Records that the first `count` waiting proposals were sent to `leader`.
-    pub(crate) fn mark_forwarded(&mut self, leader: NodeId, count: usize) {
+    pub(super) fn mark_forwarded(&mut self, leader: NodeId, count: usize) {
         if self.run.state != RunState::Open {
             self.run.state = RunState::Open;
             self.begin_run();
@@ -259,7 +259,7 @@ impl ProposalRouter {
 
     /// Answers the proposals whose deadline has passed, and those whose outcome is in this node's ledger.
     /// `has_outcomes` is whether the ledger may have the outcome of any unanswered proposal.
-    pub(crate) fn answer_due(&mut self, now: Instant, is_forming: bool, has_outcomes: bool) {
+    pub(super) fn answer_due(&mut self, now: Instant, is_forming: bool, has_outcomes: bool) {
         if !has_outcomes && self.next_deadline.is_none_or(|due| now < due) {
             return;
         }

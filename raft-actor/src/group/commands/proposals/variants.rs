@@ -78,7 +78,7 @@ impl<L> GroupView<L> {
 
     /// Marks the commands, or makes them invalid. A follower leaves a command to the leader if the mark would exceed
     /// `max_bytes`, or if a switch seems pending. So a leader also checks what it has checked as a follower.
-    pub(crate) fn check_variants<'p>(
+    pub(super) fn check_variants<'p>(
         &self,
         proposals: impl Iterator<Item = &'p mut Proposal>,
         max_bytes: usize,

@@ -28,7 +28,7 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    pub(crate) fn send_replica_status(&mut self) {
+    pub(super) fn send_replica_status(&mut self) {
         let now = self.view.now.instant;
         let own = &self.view.replica_status;
         let (sent, sent_at) = &self.comparer.sent;

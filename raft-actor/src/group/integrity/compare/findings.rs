@@ -211,7 +211,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Takes this node out of service, because its state differs at `index`, which it must have applied.
-    pub(crate) fn become_outvoted(&mut self, index: LogIndex, why: &str) {
+    pub(super) fn become_outvoted(&mut self, index: LogIndex, why: &str) {
         if self.view.has_machine && self.record_difference(Finding::Outvoted(index)) {
             tracing::error!(%index, "this node no longer serves, because {why}");
             self.record(HistoryKind::Outvoted, self.view.id, why, None);

@@ -43,16 +43,16 @@ const RESPONSES: &str = "(responses)";
 const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a node repeats its status to its peers. This is also the shortest time between two comparisons, so that
 /// every node sees all results of one comparison before the next comparison replaces them.
-pub(crate) const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node's part in comparisons. See the [module documentation](self).
 pub(crate) struct Comparer {
     /// The markers up to this index are from before this node's current state.
-    pub(crate) ignored_through: LogIndex,
+    ignored_through: LogIndex,
     /// The status that the peers have received last, and when.
-    pub(crate) sent: (ReplicaStatus, Instant),
+    sent: (ReplicaStatus, Instant),
     /// The digest for the fingerprint that is being computed. Dropping the `Arc` cancels the work.
-    pub(crate) hashing: Option<(u128, Arc<()>)>,
+    hashing: Option<(u128, Arc<()>)>,
     /// The newest marker that this node knows, and when this node learned of it.
     marker: (LogIndex, Instant),
     /// The log time of the last marker, or of the state with which this process has started.
@@ -63,8 +63,8 @@ pub(crate) struct Comparer {
     busy_at: Option<Instant>,
     updated_at: Instant,
     /// The last finished comparison.
-    pub(crate) last: Option<Comparison>,
-    pub(crate) last_at: Option<Instant>,
+    last: Option<Comparison>,
+    last_at: Option<Instant>,
     /// Since when this node, which is in [`doubt`], has had no voter to compare with.
     without_witness_since: Option<Instant>,
     /// The last entry at which this process has seen the replicas agree.

@@ -198,7 +198,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Whether the digests of peers may come from states that an operator has just declared wrong.
-    pub(crate) fn ignores_digests(&self) -> bool {
+    pub(super) fn ignores_digests(&self) -> bool {
         self.comparer
             .requests
             .ignores_digests_until
@@ -236,7 +236,7 @@ impl<P: Ports> Group<P> {
         Ok(())
     }
 
-    pub(crate) fn follow_decision(&mut self, decision: &Decision) {
+    pub(super) fn follow_decision(&mut self, decision: &Decision) {
         let Decision {
             index,
             trusted,

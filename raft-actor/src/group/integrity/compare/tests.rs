@@ -265,7 +265,7 @@ async fn notes_that_an_older_release_or_a_repair_has_left_cause_no_rebuild() {
 async fn a_decision_counts_once_and_only_for_the_state_that_it_is_about() {
     let (mut node, ids) = leader();
     node.group().set_note(COPY, Some(MARKER));
-    node.group().snapshots.snapshot_index = MARKER;
+    node.group().snapshots.set_index(MARKER);
     assert!(!follow(&mut node, MARKER.prev(), ids[1], &[ids[0]]).is_rebuilding());
     assert!(follow(&mut node, MARKER, ids[1], &[ids[0]]).is_rebuilding());
     assert!(node.group().ignores_digests());
@@ -387,7 +387,7 @@ async fn a_leader_whose_state_is_in_doubt_does_nothing_for_a_rebuild() {
         let group = node.group();
         group.set_note(note.unwrap_or(COPY), Some(MARKER));
         group.serve_rebuilds();
-        assert_eq!(group.rebuild.next_transfers.is_empty(), note.is_some());
+        assert_eq!(group.rebuild.has_planned_transfer(), note.is_none());
     }
 }
 

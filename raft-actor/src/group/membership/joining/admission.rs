@@ -32,7 +32,7 @@ const MAX_CONCURRENT_JOINS: usize = 8;
 const MAX_JOINS_PER_HOST: usize = 2;
 /// How long the leader's queue keeps a change that admits a node, or that the leader has requested itself. A joining
 /// node waits for 4 s in total, and then asks again.
-pub(crate) const ADMISSION_QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const ADMISSION_QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The channel that carries the answer to a request from a node without a peer connection, such as a joining node.
 pub(crate) type InquiryReply = oneshot::Sender<Result<bytes::Bytes, Refusal>>;
@@ -42,7 +42,7 @@ pub(crate) struct Admissions {
     pub(super) accepts_joins: bool,
     pub(super) pending_member_timeout: Duration,
     /// Whether joining nodes need a certificate.
-    pub(crate) has_certificates: bool,
+    pub(super) has_certificates: bool,
     /// The joining nodes that wait for an answer, keyed by the ids of their data folders.
     pub(super) waiting_nodes: BTreeMap<Incarnation, (IpAddr, InquiryReply)>,
     /// The nodes that this leader has recently admitted, and when.

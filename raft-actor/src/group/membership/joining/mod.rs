@@ -2,7 +2,7 @@
 //!
 //! A node that joins has no id yet, so its requests do not use the connections between peers (`raft-net/src/inquiry.rs`).
 //! When it has an id, and has recorded it, it becomes a [`Node`](crate::node::Node). This folder contains the leader's
-//! side, `node/join.rs` contains that of the new node, and `message.rs` defines the messages.
+//! side, `node/join.rs` contains that of the new node, and `view/messages/inquiry.rs` defines the messages.
 //!
 //! Invariants:
 //! - A node that joins is identified by its data folder. If it asks again, it gets the same id, so a join can be

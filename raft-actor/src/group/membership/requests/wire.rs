@@ -30,7 +30,7 @@ use crate::monitoring::ReplicationProgress;
 const VERSION: u8 = 1;
 
 /// The maximum number of steps in one membership change: one step of each kind for each member.
-pub(crate) const MAX_STEPS: usize = 4 * MEMBERS_MAX;
+pub(super) const MAX_STEPS: usize = 4 * MEMBERS_MAX;
 
 const KIND_CHANGE: u8 = 1;
 const TRANSFER: u8 = 2;

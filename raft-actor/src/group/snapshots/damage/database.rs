@@ -19,7 +19,7 @@ use crate::shared::integrity::Finding;
 #[derive(Default)]
 pub(crate) struct DatabaseDamage {
     /// The last entry of the latest snapshot that was taken despite damage.
-    pub(crate) in_snapshot: Option<LogIndex>,
+    pub(in crate::group::snapshots) in_snapshot: Option<LogIndex>,
     /// The last entry of the latest restored snapshot. A check at or before this entry has read an earlier database.
     restored_through: LogIndex,
 }
@@ -89,7 +89,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Whether an intact snapshot, or a log that begins at entry 1, still has the state.
-    pub(crate) fn can_rebuild_database(&self) -> bool {
+    pub(super) fn can_rebuild_database(&self) -> bool {
         !self.healing.is_damaged()
             && self.healing.database.in_snapshot != Some(self.snapshots.snapshot_index)
             && (self.snapshots.has_full_snapshot() || self.view.log_start() == LogIndex::ZERO)

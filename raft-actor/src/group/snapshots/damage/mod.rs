@@ -40,25 +40,25 @@ const FOLLOWER_WAIT_TIME: Duration = Duration::from_secs(2);
 /// The known damage of a node, and the progress of its background check. See the [module documentation](self).
 #[derive(Default)]
 pub(crate) struct Healing {
-    pub(crate) has_machine: bool,
-    pub(crate) database: database::DatabaseDamage,
-    pub(crate) log_through: Option<LogIndex>,
-    pub(crate) snapshot: Option<LogIndex>,
+    has_machine: bool,
+    pub(super) database: database::DatabaseDamage,
+    log_through: Option<LogIndex>,
+    snapshot: Option<LogIndex>,
     /// The substitute for the damaged snapshot, once it is written.
-    pub(crate) substitute: Option<LogId>,
+    pub(super) substitute: Option<LogId>,
     /// Until this time, a follower is assumed to wait for a new snapshot.
-    pub(crate) follower_waits_until: Option<Instant>,
-    pub(crate) found_at: Option<Instant>,
+    follower_waits_until: Option<Instant>,
+    found_at: Option<Instant>,
     /// How many passes of the check have ended since damage was last found. Only the second pass has certainly read
     /// everything again.
-    pub(crate) clean_passes: u32,
+    clean_passes: u32,
     /// The reads that Raft waits for, and when they are repeated.
-    pub(crate) failed_reads: Vec<(Option<RequestId>, ReadEntries)>,
-    pub(crate) retry_at: Option<Instant>,
-    pub(crate) warning: Option<HealthWarning>,
+    failed_reads: Vec<(Option<RequestId>, ReadEntries)>,
+    retry_at: Option<Instant>,
+    warning: Option<HealthWarning>,
     /// When and where the background check continues. `None` while the check is reading, or if it is turned off.
-    pub(crate) next_check: Option<(Instant, Option<CheckPosition>)>,
-    pub(crate) checked_at: Option<Instant>,
+    next_check: Option<(Instant, Option<CheckPosition>)>,
+    checked_at: Option<Instant>,
 }
 
 impl Healing {
@@ -91,7 +91,7 @@ impl Healing {
     }
 
     /// The index through which the log is compacted as soon as a snapshot covers it.
-    pub(crate) fn compaction_target(&self) -> Option<LogIndex> {
+    pub(super) fn compaction_target(&self) -> Option<LogIndex> {
         if self.has_machine {
             self.log_through
         } else {
@@ -102,7 +102,7 @@ impl Healing {
     /// If a new snapshot would repair damage, returns the index that the snapshot must cover. While a follower waits
     /// for the snapshot, this index is at most `applied`, because the commit of later entries may depend on that
     /// follower.
-    pub(crate) fn snapshot_target(&self, applied: LogIndex, now: Instant) -> Option<LogIndex> {
+    pub(super) fn snapshot_target(&self, applied: LogIndex, now: Instant) -> Option<LogIndex> {
         let target = self.compaction_target().max(self.snapshot)?;
         if self.is_follower_waiting(now) {
             Some(target.min(applied))
@@ -111,17 +111,17 @@ impl Healing {
         }
     }
 
-    pub(crate) fn is_follower_waiting(&self, now: Instant) -> bool {
+    pub(super) fn is_follower_waiting(&self, now: Instant) -> bool {
         self.is_damaged() && self.follower_waits_until.is_some_and(|until| now < until)
     }
 
     /// Whether the snapshot at `index` is damaged, and has no substitute yet.
-    pub(crate) fn needs_substitute(&self, index: LogIndex) -> bool {
+    pub(super) fn needs_substitute(&self, index: LogIndex) -> bool {
         self.snapshot == Some(index) && self.substitute != Some(substitute_id(index))
     }
 
     /// Returns the file to send for the snapshot that ends at `last`, or `None` if the follower has to wait for one.
-    pub(crate) fn file_to_send(&mut self, last: LogId, now: Instant) -> Option<LogId> {
+    pub(super) fn file_to_send(&mut self, last: LogId, now: Instant) -> Option<LogId> {
         if self.needs_substitute(last.index) {
             self.follower_waits_until = Some(now + FOLLOWER_WAIT_TIME);
             return None;
@@ -132,7 +132,7 @@ impl Healing {
     }
 
     /// Forgets the damage in the entries and the snapshot that a new durable snapshot has replaced.
-    pub(crate) fn on_snapshot_recorded(&mut self, log: &NewLogStart) {
+    pub(super) fn on_snapshot_recorded(&mut self, log: &NewLogStart) {
         let was_damaged = self.is_damaged();
         if self.log_through.is_some_and(|through| through < log.first) {
             self.log_through = None;

@@ -40,20 +40,20 @@ pub(crate) struct ReportCaller {
 /// The state that a node keeps for reports.
 #[derive(Default)]
 pub(crate) struct Reporter {
-    pub(crate) disk_sync: RecentMean,
+    pub(super) disk_sync: RecentMean,
     /// The last measurement, and when it ended.
-    pub(crate) resources: Option<(Instant, NodeResources)>,
+    pub(super) resources: Option<(Instant, NodeResources)>,
     /// When the running measurement began.
     measuring_since: Option<Instant>,
     /// When the peers were last asked.
-    pub(crate) last_round: Option<Instant>,
+    last_round: Option<Instant>,
     /// The callers, each with its request and the time of the request.
     waiting: Vec<(GetReport, Instant, ReportCaller)>,
 }
 
 impl<L: Link> Peer<L> {
     /// Whether the peer is connected but does not answer, for example because its process is paused.
-    pub(crate) fn is_silent(&self, now: Instant) -> bool {
+    pub(super) fn is_silent(&self, now: Instant) -> bool {
         let record = &self.record;
         let ping = self.link.stats().round_trip;
         let is_overdue = record.asked_at.is_some_and(|at| now >= at + MAX_WAIT)

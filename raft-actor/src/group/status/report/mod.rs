@@ -1,8 +1,8 @@
 //! One report of the whole cluster, from any node.
 //!
-//! When the application asks, the node requests a summary from each peer (`exchange`, `summary`) and measures its own
+//! When the application asks, the node requests a summary from each peer (`exchange`) and measures its own
 //! disk and subscribers. It then combines the answers (`merge`), decides the `condition` of each member, and adds its
-//! `history`.
+//! [history](crate::group::view::history).
 //!
 //! Invariants:
 //! - Nothing is sent or measured for a report unless the application asks, and nothing is done for a commit.

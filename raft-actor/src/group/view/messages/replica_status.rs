@@ -1,6 +1,6 @@
 //! What each node tells its peers about its part in comparisons.
 //!
-//! A [`ReplicaStatus`] is sent as [`COMPARISON_TAG`] and a MessagePack map, so later versions can add fields. It is sent
+//! A [`ReplicaStatus`] is sent as [`COMPARISON_TAG`](super::COMPARISON_TAG) and a MessagePack map, so later versions can add fields. It is sent
 //! when it changes and once a second, so a lost frame does not matter.
 
 use bytes::Bytes;

@@ -49,7 +49,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Sends peers the outcomes of the proposals that they have forwarded.
-    pub(crate) fn answer_peers(&mut self, answers: Vec<PeerReply>) {
+    pub(super) fn answer_peers(&mut self, answers: Vec<PeerReply>) {
         let mut by_peer: BTreeMap<NodeId, Vec<PeerAnswer>> = BTreeMap::new();
         for (peer, answer) in answers {
             by_peer.entry(peer).or_default().push(answer);

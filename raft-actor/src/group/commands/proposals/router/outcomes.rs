@@ -224,12 +224,7 @@ impl ProposalRouter {
     }
 
     /// Handles a proposal that may have a copy in some node's log. The proposal is resent if that is safe.
-    pub(crate) fn resend_if_safe<L>(
-        &mut self,
-        proposal: Proposal,
-        cause: UnknownCause,
-        view: &GroupView<L>,
-    ) {
+    fn resend_if_safe<L>(&mut self, proposal: Proposal, cause: UnknownCause, view: &GroupView<L>) {
         if proposal.may_be_sent_again() && accepts_proposals(view) {
             self.wait_for_leader(proposal);
         } else {

@@ -99,7 +99,7 @@ impl Fixture {
 
         let group = node.group();
         group.view.is_on_disk = true;
-        group.snapshots.snapshot_index = APPLIED;
+        group.snapshots.set_index(APPLIED);
         group.memory.history_end.record_read_index(LogIndex::ZERO);
         for id in &ids[1..] {
             let report = StatusReport {
