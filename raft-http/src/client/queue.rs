@@ -444,17 +444,9 @@ impl Queue {
     }
 
     fn finish_closed(&mut self) {
-        let closed: Vec<_> = self
-            .calls
-            .range(..self.attempt_end)
-            .filter(|(_, call)| !call.proposal.is_open())
-            .map(|(key, _)| *key)
-            .collect();
-
-        for key in closed {
-            if let Some(call) = self.calls.remove(&key) {
-                call.finish();
-            }
+        let is_closed = |_: &u64, call: &mut Call| !call.proposal.is_open();
+        for (_, call) in self.calls.extract_if(..self.attempt_end, is_closed) {
+            call.finish();
         }
     }
 }

@@ -6,7 +6,7 @@ mod line;
 mod set;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
 use axum::BoxError;
@@ -15,7 +15,7 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::{StreamExt as _, stream};
 use http::header::CONTENT_TYPE;
 use raft_actor::monitoring::HealthWarning;
-use raft_net::exposure;
+use raft_net::{exposure, lock};
 use tokio::time::timeout;
 
 use self::line::Line;
@@ -106,7 +106,7 @@ impl TokenFile {
         self.absolute_path
             .get_or_init(|| raft_net::absolute_if_exists(&self.configured_path));
 
-        let mut loaded = self.lock();
+        let mut loaded = lock(&self.loaded);
         loaded.version = version;
         loaded.tokens = tokens;
         Ok(())
@@ -114,7 +114,7 @@ impl TokenFile {
 
     /// Returns the current tokens. With `force`, the file is read even if it seems unchanged.
     pub(crate) fn tokens(&self, force: bool) -> Arc<TokenSet> {
-        let mut loaded = self.lock();
+        let mut loaded = lock(&self.loaded);
         let version = FileVersion::of(self.path());
         let is_being_written = loaded.is_being_written(version);
 
@@ -156,10 +156,6 @@ impl TokenFile {
         Arc::clone(&loaded.tokens)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Loaded> {
-        self.loaded.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn no_token_error(&self) -> ServeError {
         ServeError::file(self.path(), "it contains no token")
     }
@@ -176,7 +172,7 @@ impl TokenFile {
             .err()
             .map(|_| HealthWarning::exposed_file(self.path()));
 
-        *raft_net::lock(&self.warnings) = content.into_iter().chain(exposed).collect();
+        *lock(&self.warnings) = content.into_iter().chain(exposed).collect();
     }
 
     fn read(&self) -> Result<Arc<TokenSet>, ServeError> {
@@ -302,10 +298,10 @@ mod tests {
 
         // Only reading the file would replace this error.
         let is_read_with = |checked_at| {
-            tokens.lock().error = Some(String::new());
-            tokens.lock().checked_at = checked_at;
+            lock(&tokens.loaded).error = Some(String::new());
+            lock(&tokens.loaded).checked_at = checked_at;
             tokens.tokens(false);
-            tokens.lock().error != Some(String::new())
+            lock(&tokens.loaded).error != Some(String::new())
         };
         assert!(!is_read_with(Some(Instant::now() + test_support::TIMEOUT)));
         assert!(is_read_with(Instant::now().checked_sub(CHECK_INTERVAL)));

@@ -92,10 +92,7 @@ impl Connections {
             }
             // Other errors are closed connections, such as those of port checks.
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                let allowed = match self.log_limiter.lock() {
-                    Ok(mut limiter) => limiter.allow(Instant::now().into_std()),
-                    Err(_) => None,
-                };
+                let allowed = raft_net::lock(&self.log_limiter).allow(Instant::now().into_std());
                 if let Some(suppressed) = allowed {
                     let address = peer.address;
                     tracing::warn!(

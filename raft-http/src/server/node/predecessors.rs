@@ -11,7 +11,8 @@
 //!   predecessors that never come cannot make another client's commands fail.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::mem::DropGuard;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use raft_actor::sessions::{ProposalId, SessionId};
@@ -65,21 +66,6 @@ impl HeldBatch {
     }
 }
 
-/// Counts a batch as held until this value is dropped.
-struct HoldGuard<'a> {
-    predecessors: &'a Predecessors,
-    batch: HeldBatch,
-}
-
-impl Drop for HoldGuard<'_> {
-    fn drop(&mut self) {
-        let mut held = self.predecessors.held();
-        if let Some(position) = held.iter().position(|batch| *batch == self.batch) {
-            held.swap_remove(position);
-        }
-    }
-}
-
 impl Predecessors {
     /// Records that the node has accepted the batch that ends with `last`, and releases the next batch.
     pub(crate) fn record_accepted(&self, last: ProposalId) {
@@ -124,8 +110,9 @@ impl Predecessors {
         )))
     }
 
-    fn hold(&self, batch: HeldBatch) -> Result<HoldGuard<'_>, Problem> {
-        let mut held = self.held();
+    /// Counts `batch` as held until the result is dropped.
+    fn hold(&self, batch: HeldBatch) -> Result<impl Drop, Problem> {
+        let mut held = raft_net::lock(&self.held);
         let of_session = held.iter().filter(|other| other.session == batch.session);
 
         if !batch.fits(held.iter(), MAX_HELD_BATCHES, MAX_HELD_BYTES)
@@ -139,14 +126,14 @@ impl Predecessors {
         }
 
         held.push(batch);
-        Ok(HoldGuard {
-            predecessors: self,
-            batch,
-        })
+        Ok(DropGuard::new(batch, |batch| self.release(batch)))
     }
 
-    fn held(&self) -> MutexGuard<'_, Vec<HeldBatch>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn release(&self, batch: HeldBatch) {
+        let mut held = raft_net::lock(&self.held);
+        if let Some(position) = held.iter().position(|other| *other == batch) {
+            held.swap_remove(position);
+        }
     }
 }
 
@@ -200,7 +187,7 @@ async fn wait_until_idle(raft: &Raft) {
 mod tests {
     use super::*;
 
-    fn hold(predecessors: &Predecessors, session: u64, bytes: usize) -> Option<HoldGuard<'_>> {
+    fn hold(predecessors: &Predecessors, session: u64, bytes: usize) -> Option<impl Drop> {
         let session = SessionId(session);
         predecessors.hold(HeldBatch { session, bytes }).ok()
     }

@@ -9,19 +9,14 @@ pub(crate) struct Streams(Mutex<Vec<Weak<AtomicU64>>>);
 impl Streams {
     pub(crate) fn register(&self) -> Arc<AtomicU64> {
         let position = Arc::default();
-        if let Ok(mut streams) = self.0.lock() {
-            streams.retain(|stream| stream.strong_count() > 0);
-            streams.push(Arc::downgrade(&position));
-        }
+        let mut streams = raft_net::lock(&self.0);
+        streams.retain(|stream| stream.strong_count() > 0);
+        streams.push(Arc::downgrade(&position));
         position
     }
 
     pub(crate) fn positions(&self) -> Vec<u64> {
-        let Ok(streams) = self.0.lock() else {
-            return Vec::new();
-        };
-
-        streams
+        raft_net::lock(&self.0)
             .iter()
             .filter_map(Weak::upgrade)
             .map(|position| position.load(Relaxed))

@@ -12,10 +12,11 @@
 
 use std::collections::VecDeque;
 use std::mem::DropGuard;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use raft_actor::Consistency;
+use raft_net::lock;
 use tokio::runtime;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::{JoinSet, yield_now};
@@ -251,10 +252,6 @@ async fn wait_while_growing(group: &Group) {
         // Only the same thread resumes a task after `yield_now`, and a slow answer may block that thread first.
         let _ = timeout(MAX_YIELD_TIME, yield_now()).await;
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -4,10 +4,11 @@
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
 use raft_actor::{LogIndex, ReadValue};
+use raft_net::lock;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::task::{spawn_blocking, yield_now};
 
@@ -79,13 +80,9 @@ struct State {
 
 impl JobQueue {
     pub(super) fn push(self: &Arc<Self>, jobs: Vec<Job>, index: LogIndex) {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         state.jobs.extend(jobs.into_iter().map(|job| (job, index)));
         self.start_thread_if_needed(state);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn start_thread_if_needed(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
@@ -105,11 +102,11 @@ impl JobQueue {
     }
 
     fn run_jobs(self: &Arc<Self>) {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         while let Some((job, index)) = state.jobs.pop_front() {
             self.start_thread_if_needed(state);
             job.run(index);
-            state = self.lock();
+            state = lock(&self.0);
         }
     }
 }
