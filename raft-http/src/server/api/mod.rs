@@ -406,15 +406,8 @@ impl Api {
         }
     }
 
-    pub(super) fn applied(
-        &self,
-        Committed {
-            index,
-            term,
-            response,
-            ..
-        }: Committed,
-    ) -> Applied {
+    pub(super) fn applied(&self, committed: Committed) -> Applied {
+        let response = committed.response;
         let has_response = !response.is_empty();
         let json = if has_response {
             let decode = AssertUnwindSafe(|| self.codec.decode_response(&response));
@@ -424,8 +417,8 @@ impl Api {
         };
 
         Applied {
-            index: index.0,
-            term: term.0,
+            index: committed.index.0,
+            term: committed.term.0,
             response_base64: (has_response && json.is_none()).then(|| response.into()),
             response: json.unwrap_or_default(),
             repeated: None,

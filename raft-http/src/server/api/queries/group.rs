@@ -107,7 +107,7 @@ pub(super) struct Queries {
 }
 
 /// Keeps the queries of a request in their group. Dropping it cancels them.
-pub(super) struct CancelGuard {
+pub(crate) struct CancelGuard {
     group: Arc<Group>,
     client: Arc<()>,
     /// Keeps the task of a shared group running.
@@ -124,6 +124,7 @@ impl Drop for CancelGuard {
 }
 
 /// Assigns requests to groups.
+#[derive(Default)]
 pub(super) struct Groups {
     /// The groups that single queries can still join.
     open: Mutex<Vec<Weak<SharedGroup>>>,
@@ -132,13 +133,6 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    pub(super) fn new() -> Self {
-        Self {
-            open: Mutex::default(),
-            requests: Arc::default(),
-        }
-    }
-
     /// Adds `queries` to a group. For a new group, `run` returns the future that starts its queries. That future runs in
     /// the calling task, unless the group is shared.
     pub(super) async fn join<F: Future<Output = ()> + Send + 'static>(
@@ -280,7 +274,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_single_queries_share_a_group_and_only_up_to_the_limit() {
-        let groups = Arc::new(Groups::new());
+        let groups = Arc::new(Groups::default());
         let merged_before = join(&groups, &[1, 2]);
         let single: Vec<_> = (0..=MAX_SINGLE_QUERIES)
             .map(|_| join(&groups, &[3]))
@@ -295,7 +289,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_lone_query_runs_in_the_task_of_its_request() {
-        let groups = Arc::new(Groups::new());
+        let groups = Arc::new(Groups::default());
         let first = join(&groups, &[1]);
         assert!(first.shared.is_none());
         assert!(join(&groups, &[2]).shared.is_some());
@@ -306,7 +300,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_cancelled_query_is_freed_and_never_starts() {
-        let groups = Arc::new(Groups::new());
+        let groups = Arc::new(Groups::default());
         let _lone = join(&groups, &[0]);
         let [retried, waiting, wanted] = [1, 2, 3].map(|query| join(&groups, &[query]));
         let group = &wanted.group;

@@ -15,14 +15,14 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use raft_actor::{Consistency, Fatal, QueryContext, Raft, Read, ReadError, ReadValue};
+use raft_actor::{Consistency, Fatal, QueryContext, Raft, Read, ReadError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::backlog::Backlog;
-use super::group::{Call, Group, Groups, Queries, WaitingCall};
+use super::group::{Call, CancelGuard, Group, Groups, Queries};
 use super::jobs::{FinishFn, Job, JobQueue, catch_panic, run_in_task};
 use crate::server::api::strict;
 use crate::wire::{Code, Json, Problem};
@@ -41,13 +41,11 @@ const MAX_READ_TIME: Duration = Duration::from_millis(1);
 /// slice while commands wait to be applied.
 const MAX_SHARED_READ_TIME: Duration = Duration::from_millis(5);
 
-/// A [`CancelGuard`](super::group::CancelGuard) without the program's types, or `None` if all queries have failed.
-pub(crate) type AnyCancelGuard = Option<Box<dyn Send>>;
-
 /// A [`Runner`] without the program's types.
 pub(crate) trait RunQueries: Send + Sync {
     /// Starts the queries of a request, or passes them to the task of a shared group. Each of `calls` receives its outcome,
-    /// unless the future or its result is dropped first. No further query starts while `backlog` is full.
+    /// unless the future or its result is dropped first. No further query starts while `backlog` is full. The result is
+    /// `None` if all queries have failed.
     fn submit(
         self: Arc<Self>,
         raft: &Arc<Raft>,
@@ -55,7 +53,7 @@ pub(crate) trait RunQueries: Send + Sync {
         consistency: Consistency,
         is_strict: bool,
         backlog: Option<Arc<Backlog>>,
-    ) -> BoxFuture<'_, AnyCancelGuard>;
+    ) -> BoxFuture<'_, Option<CancelGuard>>;
 }
 
 enum Start {
@@ -94,17 +92,12 @@ impl<S: 'static> Runner<S> {
     pub(crate) fn new<Q: DeserializeOwned, A: Serialize + Send + 'static>(
         answer: impl Fn(&S, Q) -> A + Send + Sync + 'static,
     ) -> Self {
-        Self {
-            validate: validate_query::<Q>,
-            start: Box::new(move |machine, query, _, _| {
-                let value = answer(machine, parse_query(&query, false)?);
-                Ok(Start::Running(Box::new(move || answer_to_json(&value))))
-            }),
-            queue: None,
-            permits: Arc::new(Semaphore::new(MAX_RUNNING_QUERIES)),
-            unconfirmed: Arc::new(Semaphore::new(MAX_UNCONFIRMED_REQUESTS)),
-            groups: Arc::new(Groups::new()),
-        }
+        let start = move |machine: &S, query: Json, _, _: &Weak<()>| {
+            let value = answer(machine, parse_query(&query, false)?);
+            Ok(Start::Running(Box::new(move || answer_to_json(&value))))
+        };
+
+        Self::with_start::<Q>(Box::new(start), None)
     }
 
     /// Creates the runner of [`Api::blocking_queries`](crate::Api::blocking_queries).
@@ -127,13 +120,20 @@ impl<S: 'static> Runner<S> {
             })))
         };
 
+        Self::with_start::<Q>(Box::new(start), Some(Arc::default()))
+    }
+
+    fn with_start<Q: DeserializeOwned>(
+        start: Box<StartFn<S>>,
+        queue: Option<Arc<JobQueue>>,
+    ) -> Self {
         Self {
             validate: validate_query::<Q>,
-            start: Box::new(start),
-            queue: Some(Arc::default()),
+            start,
+            queue,
             permits: Arc::new(Semaphore::new(MAX_RUNNING_QUERIES)),
             unconfirmed: Arc::new(Semaphore::new(MAX_UNCONFIRMED_REQUESTS)),
-            groups: Arc::new(Groups::new()),
+            groups: Arc::default(),
         }
     }
 
@@ -272,16 +272,13 @@ impl<S: 'static> Runner<S> {
         });
 
         let sent = raft.addr().send(read.consistency(consistency)).await;
-        let ReadValue {
-            value: started,
-            index,
-            ..
-        } = sent.unwrap_or(Err(ReadError::NodeEnded))?;
+        let done = sent.unwrap_or(Err(ReadError::NodeEnded))?;
+        let started = done.value;
 
         if let Some(queue) = &self.queue {
-            queue.push(started.jobs, index);
+            queue.push(started.jobs, done.index);
         } else {
-            run_in_task(started.jobs, index).await;
+            run_in_task(started.jobs, done.index).await;
         }
 
         if started.must_pause {
@@ -325,32 +322,23 @@ impl<S: 'static> Runner<S> {
         let mut started = Started::default();
 
         while let Some(permit) = permits.pop().or_else(free_permit)
-            && let Some(waiting) = group.next_call()
+            && let Some(mut waiting) = group.next_call()
         {
-            let WaitingCall {
-                call,
-                client,
-                request_task,
-            } = waiting;
-            let Call { query, reply } = call;
-            match catch_panic(|| (self.start)(machine, query, now_ms, &client)) {
+            let query = waiting.call.query;
+            match catch_panic(|| (self.start)(machine, query, now_ms, &waiting.client)) {
                 Ok(Start::Running(finish)) => started.jobs.push(Job {
                     finish,
-                    reply,
+                    reply: waiting.call.reply,
                     permit,
-                    request_task,
+                    request_task: waiting.request_task,
                 }),
                 Ok(Start::Retry(query)) => {
-                    let call = Call { query, reply };
-                    group.calls().push_front(WaitingCall {
-                        call,
-                        client,
-                        request_task,
-                    });
+                    waiting.call.query = query;
+                    group.calls().push_front(waiting);
                     permits.push(permit);
                     started.must_pause = true;
                 }
-                Err(problem) => reply(Err(problem)),
+                Err(problem) => (waiting.call.reply)(Err(problem)),
             }
 
             if started.must_pause || began.elapsed() > max_time {
@@ -371,7 +359,7 @@ impl<S: 'static> RunQueries for Runner<S> {
         consistency: Consistency,
         is_strict: bool,
         backlog: Option<Arc<Backlog>>,
-    ) -> BoxFuture<'_, AnyCancelGuard> {
+    ) -> BoxFuture<'_, Option<CancelGuard>> {
         Box::pin(async move {
             let mut queries = self.accept(calls, consistency, is_strict)?;
             let mut own_job = None;
@@ -382,7 +370,7 @@ impl<S: 'static> RunQueries for Runner<S> {
             }
 
             let run = |group| Arc::clone(&self).run(Arc::clone(raft), group, backlog);
-            let guard: Box<dyn Send> = Box::new(self.groups.join(queries, run).await);
+            let guard = self.groups.join(queries, run).await;
 
             // A query that has failed has no job.
             if let Some(own_job) = own_job

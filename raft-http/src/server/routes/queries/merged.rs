@@ -25,9 +25,9 @@ use tokio::time::timeout;
 
 use super::{client_gone, runner, to_answer};
 use crate::server::api::queries::backlog::Backlog;
-use crate::server::api::queries::group::Call;
+use crate::server::api::queries::group::{Call, CancelGuard};
 use crate::server::api::queries::jobs::{Outcome, ReplyFn};
-use crate::server::api::queries::runner::{AnyCancelGuard, RunQueries};
+use crate::server::api::queries::runner::RunQueries;
 use crate::server::node::{Cluster, Node};
 use crate::server::protocol::activity::Activity;
 use crate::server::protocol::budget::{BYTES_PER_QUERY, Budget, StreamBudget, out_of_memory};
@@ -132,7 +132,7 @@ impl MergedRequest {
         calls: Vec<Call>,
         consistency: Consistency,
         mut postponed: mpsc::UnboundedReceiver<Postponed>,
-    ) -> AnyCancelGuard {
+    ) -> Option<CancelGuard> {
         let backlog = Some(Arc::clone(&self.backlog));
         let guard = self.submit(calls, consistency, backlog).await;
 
@@ -149,7 +149,7 @@ impl MergedRequest {
         calls: Vec<Call>,
         consistency: Consistency,
         backlog: Option<Arc<Backlog>>,
-    ) -> impl Future<Output = AnyCancelGuard> {
+    ) -> impl Future<Output = Option<CancelGuard>> {
         let runner = Arc::clone(&self.runner);
         let is_strict = self.node.api.is_strict;
         runner.submit(&self.node.raft, calls, consistency, is_strict, backlog)
@@ -304,7 +304,7 @@ struct Chunks {
     /// Makes the queries count towards the limit on memory.
     _request: Arc<Body>,
     /// Runs the queries, and then keeps their guard as its result.
-    _task: JoinSet<AnyCancelGuard>,
+    _task: JoinSet<Option<CancelGuard>>,
 }
 
 impl Chunks {
