@@ -71,6 +71,11 @@ impl Request {
     }
 }
 
+pub(super) fn has_content_type(response: &Response<Incoming>, expected: &str) -> bool {
+    let content_type = response.headers().get(CONTENT_TYPE);
+    content_type.is_some_and(|value| value.as_bytes().starts_with(expected.as_bytes()))
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Attempts {
     pub(super) client: Client,

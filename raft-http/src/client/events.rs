@@ -14,7 +14,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 
-use super::attempts::{Attempts, MAX_RESPONSE_BYTES, Request};
+use super::attempts::{Attempts, MAX_RESPONSE_BYTES, Request, has_content_type};
 use super::{Client, ClientError, without_effect};
 use crate::wire::{Code, Effect, Json, LogEntry, Progress};
 
@@ -158,9 +158,7 @@ pub struct EventStream {
 
 impl EventStream {
     fn new(attempts: Attempts, response: Response<Incoming>) -> Result<Self, ClientError> {
-        let content_type = response.headers().get(http::header::CONTENT_TYPE);
-        if !content_type.is_some_and(|value| value.as_bytes().starts_with(EVENT_STREAM.as_bytes()))
-        {
+        if !has_content_type(&response, EVENT_STREAM) {
             return Err(without_effect(
                 attempts.malformed("it is not a stream of events"),
             ));

@@ -208,14 +208,8 @@ impl Proposal {
 
     /// Records the outcome of an attempt that took `elapsed`. Returns whether the sequence number is done.
     fn record(&mut self, outcome: Result<Applied, ClientError>, elapsed: Duration) -> bool {
-        let is_final = |code| {
-            matches!(
-                code,
-                Code::Refused | Code::Cancelled | Code::ResponseForgotten
-            )
-        };
         let error = match outcome {
-            Err(error) if !error.code().is_some_and(is_final) => error,
+            Err(error) if !error.code().is_some_and(Code::is_final) => error,
             outcome => {
                 self.outcome = Some(outcome);
                 return true;

@@ -30,7 +30,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::Router;
-use tokio::sync::watch;
 
 pub use access::{Access, Right};
 pub use api::{Api, Codec};
@@ -196,7 +195,7 @@ impl Server {
     /// with 504. Call this before your program exits.
     pub async fn shutdown(self) {
         self.shared.stop.send_replace(true);
-        let mut finished: watch::Receiver<()> = self.running.finished.clone();
+        let mut finished = self.running.finished.clone();
         let _ = finished.changed().await;
     }
 }

@@ -120,6 +120,17 @@ macro_rules! codes {
     };
 }
 
+#[cfg(any(feature = "server", feature = "client"))]
+impl Code {
+    /// Whether an error with this code is the final outcome of a proposal.
+    pub(crate) fn is_final(self) -> bool {
+        matches!(
+            self,
+            Self::Refused | Self::Cancelled | Self::ResponseForgotten
+        )
+    }
+}
+
 codes! {
     Invalid 400 "The request is invalid"
     Unauthenticated 401 "The request needs a valid token or client certificate"

@@ -6,8 +6,7 @@ use std::future::poll_fn;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
-use http::header::CONTENT_TYPE;
-use http::{Method, Response};
+use http::Method;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use tokio::sync::oneshot;
@@ -15,7 +14,7 @@ use tokio::time::timeout_at;
 
 use super::{Call, Outcome, PATH};
 use crate::client::ClientError;
-use crate::client::attempts::{Attempts, MAX_RESPONSE_BYTES, Request};
+use crate::client::attempts::{Attempts, MAX_RESPONSE_BYTES, Request, has_content_type};
 use crate::client::endpoint::Connection;
 use crate::wire::{Code, Effect, JSON_LINES, QueryResult, closes_connection, into_line};
 
@@ -68,15 +67,10 @@ async fn open(
     request: &Request,
 ) -> Result<(Connection, Incoming), ClientError> {
     let (connection, response) = attempts.open(request, true).await?;
-    if !has_lines(&response) {
+    if !has_content_type(&response, JSON_LINES) {
         return Err(attempts.malformed("it has the wrong content type"));
     }
     Ok((connection, response.into_body()))
-}
-
-fn has_lines(response: &Response<Incoming>) -> bool {
-    let content_type = response.headers().get(CONTENT_TYPE);
-    content_type.is_some_and(|value| value.as_bytes().starts_with(JSON_LINES.as_bytes()))
 }
 
 /// Returns how long to send single queries after the whole request has failed, or `None` if they would fail too.

@@ -35,7 +35,8 @@ pub(crate) fn check_separate(
     Ok(())
 }
 
-fn parse_all(ders: &[impl AsRef<[u8]>]) -> impl Iterator<Item = X509Certificate<'_>> {
+/// Parses certificates, and skips the invalid ones.
+pub(crate) fn parse_all(ders: &[impl AsRef<[u8]>]) -> impl Iterator<Item = X509Certificate<'_>> {
     ders.iter()
         .filter_map(|der| parse_x509_certificate(der.as_ref()).ok())
         .map(|(_, certificate)| certificate)

@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 
 use self::queries::runner::{RunQueries, Runner};
 use crate::server::access::Right;
+use crate::server::protocol::request::invalid;
 use crate::wire::{Applied, Base64, Code, Json, Problem};
 
 /// Converts between JSON and the bytes of commands and responses. Implement it if your program has an encoding of its
@@ -430,10 +431,7 @@ impl Api {
 fn run_encoder(encode: impl FnOnce() -> Result<Propose, String>) -> Result<Propose, Problem> {
     match catch_unwind(AssertUnwindSafe(encode)) {
         Ok(Ok(proposal)) => Ok(proposal),
-        Ok(Err(why)) => Err(Problem::new(
-            Code::Invalid,
-            format_args!("the command is invalid: {why}"),
-        )),
+        Ok(Err(why)) => Err(invalid(format_args!("the command is invalid: {why}"))),
         Err(_) => Err(Problem::new(
             Code::Internal,
             "the program panicked while it encoded the command",

@@ -20,6 +20,7 @@ const MIN_IDLE_TIME: Duration = Duration::from_millis(100);
 const WARNING_HOLD: Duration = Duration::from_secs(30);
 
 /// See the [module](self). Dropping this value closes all connections.
+#[derive(Default)]
 pub(super) struct ConnectionTasks {
     limit: usize,
     regular: JoinSet<()>,
@@ -35,11 +36,7 @@ impl ConnectionTasks {
     pub(super) fn new(limit: usize) -> Self {
         Self {
             limit,
-            regular: JoinSet::new(),
-            activities: HashMap::new(),
-            reserve: JoinSet::new(),
-            reserve_oldest_first: VecDeque::new(),
-            exceeded_at: None,
+            ..Self::default()
         }
     }
 

@@ -81,11 +81,7 @@ impl Problem {
             return self;
         }
 
-        let is_final = matches!(
-            self.code,
-            Code::Refused | Code::Cancelled | Code::ResponseForgotten
-        );
-        if !is_final {
+        if !self.code.is_final() {
             self.effect = Effect::Unknown;
         }
         self.proposal = Some(id);

@@ -21,7 +21,7 @@ use utoipa_axum::routes;
 use self::prediction::{Prediction, describe_transfer};
 use super::Routes;
 use crate::server::node::Node;
-use crate::server::protocol::request::{Body, Id, Nothing, Query};
+use crate::server::protocol::request::{Body, Id, Nothing, Query, invalid};
 use crate::server::protocol::response::Reply;
 use crate::wire::{
     AddMember, ChangeMembers, Code, Effect, LeaderChanged, LogShortened, MembersChanged, Problem,
@@ -75,7 +75,7 @@ pub(super) fn parse_id(text: &str) -> Result<NodeId, Problem> {
     }
 
     let detail = "a node id is a decimal number below 2^64, without a sign or leading zeros";
-    Err(Problem::new(Code::Invalid, detail))
+    Err(invalid(detail))
 }
 
 /// Returns the current members, which must include `ids`. The library would accept the removal of a former member.
@@ -120,7 +120,7 @@ async fn add_member(
 ) -> Result<Reply<MembersChanged>, Problem> {
     let AddMember { address, learner } = body.json()?;
     if address.is_empty() {
-        return Err(Problem::new(Code::Invalid, "the address must be host:port"));
+        return Err(invalid("the address must be host:port"));
     }
 
     let invite = Invite::new(&address).learner(learner);
@@ -241,7 +241,7 @@ async fn change(
             let id = parse_id(id)?;
             if !ids.insert(id) {
                 let detail = format_args!("node {id} appears twice in promote, demote and remove");
-                return Err(Problem::new(Code::Invalid, detail));
+                return Err(invalid(detail));
             }
             change = add_step(change, id);
         }
@@ -341,11 +341,7 @@ async fn take_snapshot(
     let (index, is_new) = match node.raft.take_snapshot().await {
         Ok(last) => (last.index.0, true),
         Err(SnapshotError::NothingNew) => (node.raft.status().await?.snapshot.0, false),
-        Err(error @ SnapshotError::InProgress) => return Err(Problem::new(Code::Busy, error)),
-        Err(error @ (SnapshotError::NodeEnded | SnapshotError::NotFormed)) => {
-            return Err(unknown_outcome(error));
-        }
-        Err(error) => return Err(Problem::new(Code::Internal, error)),
+        Err(error) => return Err(Problem::new(snapshot_code(&error), error)),
     };
 
     let has = if is_new { "has taken" } else { "already has" };
@@ -355,6 +351,14 @@ async fn take_snapshot(
         is_new,
         summary,
     }))
+}
+
+fn snapshot_code(error: &SnapshotError) -> Code {
+    match error {
+        SnapshotError::InProgress => Code::Busy,
+        SnapshotError::NodeEnded | SnapshotError::NotFormed => Code::OutcomeUnknown,
+        _ => Code::Internal,
+    }
 }
 
 /// Remove old entries from this node's log
@@ -411,13 +415,9 @@ async fn shorten_log(
 
 impl From<ShortenLogError> for Problem {
     fn from(error: ShortenLogError) -> Self {
-        let code = match error {
+        let code = match &error {
             ShortenLogError::TimedOut => Code::NotReady,
-            ShortenLogError::Snapshot(SnapshotError::InProgress) => Code::Busy,
-            ShortenLogError::Snapshot(SnapshotError::NodeEnded | SnapshotError::NotFormed) => {
-                return unknown_outcome(error);
-            }
-            ShortenLogError::Snapshot(_) => Code::Internal,
+            ShortenLogError::Snapshot(cause) => snapshot_code(cause),
             _ => Code::Conflict,
         };
         Self::new(code, error)

@@ -12,12 +12,14 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::parse_x509_certificate;
 
+use crate::server::access::client_ca::parse_all;
+
 /// Whether the chains have no CA in common. A public CA changes its intermediate certificates regularly, so all issuers of
 /// a chain count.
 pub(super) fn has_other_issuer(old: &[CertificateDer<'_>], new: &[CertificateDer<'_>]) -> bool {
-    let new_issuers = issuers(new);
-    !issuers(old)
-        .iter()
+    let new_issuers: Vec<_> = parse_all(new).map(Issuer::of).collect();
+    !parse_all(old)
+        .map(Issuer::of)
         .any(|old| new_issuers.iter().any(|new| old.is_same(new)))
 }
 
@@ -46,7 +48,7 @@ struct Issuer {
 }
 
 impl Issuer {
-    fn of(certificate: &X509Certificate<'_>) -> Self {
+    fn of(certificate: X509Certificate<'_>) -> Self {
         let key_id = certificate.iter_extensions().find_map(|extension| {
             match extension.parsed_extension() {
                 ParsedExtension::AuthorityKeyIdentifier(authority) => {
@@ -69,14 +71,6 @@ impl Issuer {
         };
         self.name == other.name && !has_other_key
     }
-}
-
-fn issuers(chain: &[CertificateDer<'_>]) -> Vec<Issuer> {
-    chain
-        .iter()
-        .filter_map(|der| parse_x509_certificate(der).ok())
-        .map(|(_, certificate)| Issuer::of(&certificate))
-        .collect()
 }
 
 fn names(der: &CertificateDer<'_>) -> Vec<String> {

@@ -8,7 +8,8 @@ use raft_actor::monitoring::{CertificateKind, CertificateValidity};
 use raft_net::CertificateProblem;
 use rustls::pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
-use x509_parser::parse_x509_certificate;
+
+use crate::server::access::client_ca::parse_all;
 
 /// The dates of the server's own certificate, followed by those of its issuer, that one's issuer, and so on. Certificates
 /// that are not on this path do not count.
@@ -17,10 +18,7 @@ pub(super) struct ChainValidity(Vec<CertificateValidity>);
 
 impl ChainValidity {
     pub(super) fn of(chain: &[CertificateDer<'_>]) -> Self {
-        let mut certificates = chain
-            .iter()
-            .filter_map(|der| parse_x509_certificate(der).ok())
-            .map(|(_, certificate)| certificate);
+        let mut certificates = parse_all(chain);
         let Some(own) = certificates.next() else {
             return Self::default();
         };
