@@ -16,9 +16,9 @@ use raft_actor::{Committed, Delivered, Fatal, Propose, Raft, StateMachine, Typed
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::queries::runner::{RunQueries, Runner};
+use self::queries::{RunQueries, Runner};
 use crate::server::access::Right;
-use crate::server::protocol::request::invalid;
+use crate::server::protocol::invalid;
 use crate::wire::{Applied, Base64, Code, Json, Problem};
 
 /// Converts between JSON and the bytes of commands and responses. Implement it if your program has an encoding of its

@@ -35,7 +35,7 @@ use super::tls;
 use crate::server::access::Peer;
 use crate::server::node::Shared;
 use crate::server::platform;
-use crate::server::protocol::activity::{Activity, Phase};
+use crate::server::protocol::{Activity, Phase};
 
 /// The size of a connection's buffer, which is also the limit for the headers of a request.
 const BUFFER_BYTES: usize = 32 << 10;

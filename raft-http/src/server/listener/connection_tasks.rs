@@ -10,7 +10,7 @@ use raft_actor::monitoring::HealthWarning;
 use tokio::task::{AbortHandle, Id, JoinSet};
 use tokio::time::Instant;
 
-use crate::server::protocol::activity::Activity;
+use crate::server::protocol::Activity;
 
 /// The number of connections that are accepted beyond the limit, for one request each.
 pub(super) const RESERVE_CONNECTIONS: usize = 64;

@@ -29,7 +29,7 @@ use self::tls::Tls;
 use crate::server::access::{Peer, host_name};
 use crate::server::error::ServeError;
 use crate::server::node::Shared;
-use crate::server::protocol::activity::Activity;
+use crate::server::protocol::Activity;
 use crate::server::{platform, routes};
 
 /// How often the files are checked. The metrics and the warnings are updated at least as often.

@@ -11,8 +11,7 @@ use raft_actor::errors::NodeEnded;
 use tower_service::Service as _;
 
 use crate::server::access::Access;
-use crate::server::protocol::events;
-use crate::server::protocol::request::{proposal_id, wants_events};
+use crate::server::protocol::{events, proposal_id, wants_events};
 use crate::wire::{Code, Problem};
 
 /// The routes that only read, although their method is `POST`.

@@ -27,7 +27,7 @@ use crate::server::access::Access;
 use crate::server::access::client_ca::check_separate;
 use crate::server::api::Api;
 use crate::server::error::ServeError;
-use crate::server::protocol::budget::Budget;
+use crate::server::protocol::Budget;
 use crate::wire::{Code, Problem};
 
 /// The number of digits of the cluster id with which positions and sessions begin.

@@ -20,7 +20,7 @@ use raft_actor::{ProposeError, Raft};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::server::protocol::budget::MAX_BUFFERED_BYTES;
+use crate::server::protocol::MAX_BUFFERED_BYTES;
 use crate::wire::{Code, MAX_BODY_BYTES, Problem};
 
 /// A predecessor that is not committed after this time has probably been lost.

@@ -2,8 +2,13 @@
 //!
 //! Nothing here knows the node or the permissions of a client.
 
-pub(super) mod activity;
-pub(super) mod budget;
+mod activity;
+mod budget;
 pub(super) mod events;
-pub(super) mod request;
-pub(super) mod response;
+mod request;
+mod response;
+
+pub(super) use activity::*;
+pub(super) use budget::*;
+pub(super) use request::*;
+pub(super) use response::*;

@@ -9,11 +9,9 @@ mod prediction;
 
 use std::collections::BTreeSet;
 
-use raft_actor::errors::ShortenLogError;
-use raft_actor::errors::{ChangeError, SnapshotError};
+use raft_actor::errors::{ChangeError, ShortenLogError, SnapshotError};
 use raft_actor::members::{ChangeMembership, Configuration, DryRun, Invite};
-use raft_actor::messages;
-use raft_actor::{LogIndex, MembershipError, NodeFailure, NodeId};
+use raft_actor::{LogIndex, MembershipError, NodeFailure, NodeId, messages};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use utoipa_axum::routes;
@@ -21,8 +19,7 @@ use utoipa_axum::routes;
 use self::prediction::{Prediction, describe_transfer};
 use super::Routes;
 use crate::server::node::Node;
-use crate::server::protocol::request::{Body, Id, Nothing, Query, invalid};
-use crate::server::protocol::response::Reply;
+use crate::server::protocol::{Body, Id, Nothing, Query, Reply, invalid};
 use crate::wire::{
     AddMember, ChangeMembers, Code, Effect, LeaderChanged, LogShortened, MembersChanged, Problem,
     ShortenLog, SnapshotTaken, TransferLeader, UpgradeAllowed,

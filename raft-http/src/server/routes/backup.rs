@@ -24,7 +24,7 @@ use utoipa_axum::routes;
 
 use super::Routes;
 use crate::server::node::Node;
-use crate::server::protocol::request::Query;
+use crate::server::protocol::Query;
 use crate::wire::{Code, Problem};
 
 const CHUNK_BYTES: usize = 64 << 10;

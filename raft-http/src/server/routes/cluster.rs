@@ -24,9 +24,7 @@ use self::verdict::Verdict;
 use super::{Routes, compare};
 use crate::server::access::Credentials;
 use crate::server::node::{Node, Shared};
-use crate::server::protocol::events;
-use crate::server::protocol::request::wants_events;
-use crate::server::protocol::response::Reply;
+use crate::server::protocol::{Reply, events, wants_events};
 use crate::wire::{self, Code, MemberState, Problem};
 
 /// How often a stream sends a report if nothing changes.

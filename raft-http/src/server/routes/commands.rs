@@ -17,12 +17,10 @@ use utoipa_axum::routes;
 
 use super::Routes;
 use crate::server::node::{Cluster, Node, Shared};
-use crate::server::protocol::activity::Activity;
-use crate::server::protocol::budget::BYTES_PER_COMMAND;
-use crate::server::protocol::request::{
-    Body, Id, Nothing, Query, check_nesting, header, invalid, parse,
+use crate::server::protocol::{
+    Activity, BYTES_PER_COMMAND, Body, Id, Nothing, Query, Reply, check_nesting, header, invalid,
+    parse,
 };
-use crate::server::protocol::response::Reply;
 use crate::wire::{
     Applied, Batch, BatchCommand, BatchResult, BatchResults, Code, DONE_BELOW_HEADER, Json,
     NewSession, PROPOSAL_HEADER, Problem, ProposalState, ProposalStatus, closes_connection,

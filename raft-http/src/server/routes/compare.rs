@@ -7,8 +7,7 @@ use utoipa_axum::routes;
 use super::Routes;
 use super::admin::{optional_json, parse_id};
 use crate::server::node::Node;
-use crate::server::protocol::request::{Body, Nothing, Query, invalid};
-use crate::server::protocol::response::Reply;
+use crate::server::protocol::{Body, Nothing, Query, Reply, invalid};
 use crate::wire::{self, Code, CompareReplicas, Problem};
 
 /// A summary names at most this many parts.

@@ -7,8 +7,7 @@ use utoipa_axum::routes;
 
 use super::Routes;
 use crate::server::node::Node;
-use crate::server::protocol::request::{Body, Nothing, Query};
-use crate::server::protocol::response::Reply;
+use crate::server::protocol::{Body, Nothing, Query, Reply};
 use crate::wire::{Code, CursorForgotten, CursorList, CursorStatus, ForgetCursor, Problem};
 
 pub(super) fn routes() -> Routes {

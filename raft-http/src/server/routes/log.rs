@@ -31,9 +31,7 @@ use utoipa_axum::routes;
 
 use super::Routes;
 use crate::server::node::Node;
-use crate::server::protocol::events;
-use crate::server::protocol::request::{Query, header, wants_events};
-use crate::server::protocol::response::JSON;
+use crate::server::protocol::{JSON, Query, events, header, wants_events};
 use crate::wire::{Code, LogEntry, LogPage, Problem, Progress};
 use memory::{Chunk, Memory, Output};
 use reader::Reader;

@@ -37,9 +37,9 @@ use crate::server::access::tokens::end_when_revoked;
 use crate::server::access::{Credentials, Peer, Right};
 use crate::server::api::Api;
 use crate::server::node::{Shared, starting};
-use crate::server::protocol::request::{proposal_id, receive, wants_events};
-use crate::server::protocol::response::{JSON, PROBLEM_JSON};
-use crate::server::protocol::{budget, events};
+use crate::server::protocol::{
+    JSON, PROBLEM_JSON, count_response, events, proposal_id, receive, wants_events,
+};
 use crate::wire::{Code, Problem};
 
 const NO_COMMANDS: &str = "this server accepts no commands: use the program's own routes. To accept commands, a program \
@@ -224,7 +224,7 @@ async fn guard(
             shared.access.check_credentials(&given, right, &mut None)
         }),
         (_, Group::Operators | Group::Metrics) => response,
-        _ => budget::count_response(&shared.budget, response, right == Right::Read),
+        _ => count_response(&shared.budget, response, right == Right::Read),
     };
 
     if let Some(id) = proposal

@@ -13,14 +13,9 @@ use tokio::sync::oneshot;
 use utoipa_axum::routes;
 
 use super::Routes;
-use crate::server::api::queries::group::Call;
-use crate::server::api::queries::jobs::Outcome;
-use crate::server::api::queries::runner::RunQueries;
+use crate::server::api::queries::{Call, Outcome, RunQueries};
 use crate::server::node::{Cluster, Node, Shared};
-use crate::server::protocol::activity::Activity;
-use crate::server::protocol::budget::Counted;
-use crate::server::protocol::request::{Body, Query, media_type};
-use crate::server::protocol::response::Reply;
+use crate::server::protocol::{Activity, Body, Counted, Query, Reply, media_type};
 use crate::wire::{Answer, Code, JSON_LINES, Json, Problem};
 
 pub(super) fn routes() -> Routes {

@@ -17,9 +17,7 @@ use utoipa_axum::routes;
 use super::Routes;
 use super::queries::client_gone;
 use crate::server::node::{Node, Shared};
-use crate::server::protocol::activity::Activity;
-use crate::server::protocol::request::{Body, Nothing, Query, invalid};
-use crate::server::protocol::response::{Reply, json_response};
+use crate::server::protocol::{Activity, Body, Nothing, Query, Reply, invalid, json_response};
 use crate::wire::{Base64, Code, Problem, SqlQuery, SqlRows, SqlWrite, SqlWritten};
 
 const DEFAULT_TIMEOUT_MS: u32 = 30_000;

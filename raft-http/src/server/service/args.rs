@@ -7,8 +7,7 @@ use clap::builder::BoolishValueParser;
 use raft_net::pem;
 
 use crate::server::access::{Access, Right, tokens};
-use crate::server::error::ServeError;
-use crate::server::listener::config::HttpConfig;
+use crate::server::{HttpConfig, ServeError};
 
 /// The flag `--http` and those that protect the server. Add them to your own with `#[command(flatten)]`.
 ///

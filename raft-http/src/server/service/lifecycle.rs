@@ -22,8 +22,7 @@ use super::actor_thread::ActorThread;
 use super::failure::Failure;
 use super::program::{NewApi, NodeParts, Program, RunningProgram};
 use super::{Hooks, Service, Task, exit_code, locate};
-use crate::server::Server;
-use crate::server::error::ServeError;
+use crate::server::{ServeError, Server};
 
 const READINESS_INTERVAL: Duration = Duration::from_millis(20);
 

@@ -26,10 +26,7 @@ use tokio::runtime::Runtime;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-use crate::server::Server;
-use crate::server::api::Api;
-use crate::server::error::ServeError;
-use crate::server::listener::config::HttpConfig;
+use crate::server::{Api, HttpConfig, ServeError, Server};
 pub use actor_program::ActorProgram;
 pub use args::HttpArgs;
 pub use failure::exit_code;

@@ -3,7 +3,12 @@
 //! `group.rs` decides which queries share a read, `runner.rs` confirms them and starts them on the node, and `jobs.rs`
 //! finishes them. `backlog.rs` makes merged queries wait for a slow client.
 
-pub(crate) mod backlog;
-pub(crate) mod group;
-pub(crate) mod jobs;
-pub(crate) mod runner;
+mod backlog;
+mod group;
+mod jobs;
+mod runner;
+
+pub(crate) use backlog::Backlog;
+pub(crate) use group::{Call, CancelGuard};
+pub(crate) use jobs::{Outcome, ReplyFn};
+pub(crate) use runner::{RunQueries, Runner};

@@ -4,9 +4,8 @@
 //! - The words about a member are those of its [condition](raft_actor::monitoring::MemberCondition).
 //! - The severity is `Ok` only if every member is known to have no warning.
 
-use raft_actor::ClusterReport;
-use raft_actor::comparison;
 use raft_actor::monitoring::{ConditionKind, MemberReport, Phase, Severity};
+use raft_actor::{ClusterReport, comparison};
 
 use super::replicas_differ;
 

@@ -24,15 +24,12 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::{client_gone, runner, to_answer};
-use crate::server::api::queries::backlog::Backlog;
-use crate::server::api::queries::group::{Call, CancelGuard};
-use crate::server::api::queries::jobs::{Outcome, ReplyFn};
-use crate::server::api::queries::runner::RunQueries;
+use crate::server::api::queries::{Backlog, Call, CancelGuard, Outcome, ReplyFn, RunQueries};
 use crate::server::node::{Cluster, Node};
-use crate::server::protocol::activity::Activity;
-use crate::server::protocol::budget::{BYTES_PER_QUERY, Budget, StreamBudget, out_of_memory};
-use crate::server::protocol::request::{Body, check_nesting, invalid};
-use crate::server::protocol::response::{UNBUFFERED, escape_unicode_line_breaks};
+use crate::server::protocol::{
+    Activity, BYTES_PER_QUERY, Body, Budget, StreamBudget, UNBUFFERED, check_nesting,
+    escape_unicode_line_breaks, invalid, out_of_memory,
+};
 use crate::server::routes::observe::HasOwnMetrics;
 use crate::wire::{
     Answer, Code, JSON_LINES, Json, MAX_MERGED_QUERIES, Problem, QueryResult, into_line,
