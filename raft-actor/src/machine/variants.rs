@@ -1,6 +1,6 @@
 //! The variants of a program's command, which let a release add one without a new version.
 //!
-//! The node that sends or appends a command checks its variant; see `group/proposals/variants.rs`. It then either *marks*
+//! The node that sends or appends a command checks its variant; see `group/commands/proposals/variants.rs`. It then either *marks*
 //! the command, or makes it *invalid* for every program. A node that lacks the variant of a marked command is too old, and
 //! waits. It refuses any other command that it cannot decode, as all nodes do.
 //!

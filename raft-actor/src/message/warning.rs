@@ -1,6 +1,6 @@
 //! The table of health warnings: the problems that neither a restart nor a load balancer would solve.
 //!
-//! To add a warning, append a row of the form `Name: Urgency { fields },`, raise it in `group/health.rs` or through a
+//! To add a warning, append a row of the form `Name: Urgency { fields },`, raise it in `group/status/health.rs` or through a
 //! [`WarningSource`](crate::shared::memory::WarningSource), and add its line to `docs/alerts.md`. The metric, the
 //! alerts, the JSON, `raftctl` and the dashboard follow from the row.
 //!

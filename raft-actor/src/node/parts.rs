@@ -1,4 +1,6 @@
 //! The components of a node (storage, delivery, listener and connections) that must stop when the node stops.
+//!
+//! A clean stop first ends applying, then waits for the subscribed actors, and then saves their cursors.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

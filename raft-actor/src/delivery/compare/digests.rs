@@ -7,6 +7,8 @@
 //! A copy, an outvoted node, a node in doubt and one with a damaged database take part, but their digests are no votes: they
 //! never stop a node with a state of its own.
 //!
+//! With `compare_responses` off, a node still computes its digest, because that ties the records of a database to the log.
+//!
 //! Limits: a node keeps its own digests for the last [`MAX_OWN_DIGESTS`] entries, and its peers' digests for the last
 //! [`MAX_COMPARED_ENTRIES`] announced entries. The digests with the highest indexes are dropped first, so a node cannot
 //! prevent the comparison by sending digests for entries that will never exist.

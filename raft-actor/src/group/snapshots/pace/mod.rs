@@ -7,7 +7,7 @@
 //! - The configuration has a rate. It replaces [`RATE_WITH_CLIENTS`], and holds without clients too.
 //!
 //! Invariants:
-//! - The work never stops.
+//! - The work never stops. Taking a snapshot is never slowed down, because the log cannot be shortened before that.
 //! - Only clients that are served count. The others may be waiting for the background work.
 
 mod congestion;
