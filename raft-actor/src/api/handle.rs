@@ -19,6 +19,7 @@ mod updates;
 use std::sync::Arc;
 use std::time::Duration;
 
+use actix::{Handler, Message};
 use bytes::Bytes;
 
 pub use channels::{CommandReceiver, CommandSender, RecvCommandError};
@@ -29,8 +30,8 @@ use system::{NodeSystem, SharedState};
 pub use typed::TypedRaft;
 pub use updates::{RecvAppliedError, Updates};
 
-use crate::Propose;
 use crate::machine::MachineKind;
+use crate::{Propose, RaftActor};
 
 /// The delay before retrying a request that was temporarily refused.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -98,6 +99,18 @@ pub struct Raft {
     system: Arc<NodeSystem>,
     machine_kind: MachineKind,
     pub(crate) shared: SharedState,
+}
+
+impl Raft {
+    /// Sends `message` to the node, and returns the response. Fails with `node_ended` if the actor has stopped.
+    async fn request<M, T, E>(&self, message: M, node_ended: E) -> Result<T, E>
+    where
+        M: Message<Result = Result<T, E>> + Send + 'static,
+        M::Result: Send,
+        RaftActor: Handler<M>,
+    {
+        self.addr().send(message).await.unwrap_or(Err(node_ended))
+    }
 }
 
 impl std::fmt::Debug for Raft {

@@ -72,11 +72,7 @@ impl BatchReceiver {
 
         // The guard exists before the answer, because the caller may stop waiting after the subscription has started.
         let cancel_on_drop = subscribe.control.cancellation.clone().drop_guard();
-        let subscription = raft
-            .addr()
-            .send(subscribe)
-            .await
-            .unwrap_or(Err(SubscribeError::NodeEnded))?;
+        let subscription = raft.request(subscribe, SubscribeError::NodeEnded).await?;
 
         Ok(Self {
             subscription,

@@ -47,10 +47,7 @@ impl Raft {
     /// # Errors
     /// [`NodeEnded`] after a shutdown.
     pub async fn applied_log(&self) -> Result<AppliedLog, NodeEnded> {
-        self.addr()
-            .send(GetAppliedLog)
-            .await
-            .unwrap_or(Err(NodeEnded))
+        self.request(GetAppliedLog, NodeEnded).await
     }
 
     /// Returns the log index that a linearizable read must reflect. Use it if a subscriber maintains its own state: you
@@ -62,9 +59,6 @@ impl Raft {
     /// # Errors
     /// [`ReadError`]. You can always repeat the request.
     pub async fn read_index(&self) -> Result<LogIndex, ReadError> {
-        self.addr()
-            .send(ReadIndex::new())
-            .await
-            .unwrap_or(Err(ReadError::NodeEnded))
+        self.request(ReadIndex::new(), ReadError::NodeEnded).await
     }
 }

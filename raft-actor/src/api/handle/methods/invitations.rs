@@ -49,10 +49,7 @@ impl Raft {
     /// # Errors
     /// The same errors as [`add`](Self::add).
     pub async fn invite(&self, invite: Invite) -> Result<NodeId, MembershipError> {
-        self.addr()
-            .send(invite)
-            .await
-            .unwrap_or(Err(MembershipError::NodeEnded))
+        self.request(invite, MembershipError::NodeEnded).await
     }
 
     /// Replaces the member `old` with the node that waits at `address`, and returns the id of the new node; see

@@ -25,7 +25,7 @@ impl Raft {
     /// # Errors
     /// [`NodeEnded`] after a shutdown.
     pub async fn cursors(&self) -> Result<Vec<CursorStatus>, NodeEnded> {
-        self.addr().send(GetCursors).await.unwrap_or(Err(NodeEnded))
+        self.request(GetCursors, NodeEnded).await
     }
 
     /// Deletes a named cursor; see [`Position::Cursor`]. It is not an error if there is no cursor with this name.
@@ -34,9 +34,7 @@ impl Raft {
     /// [`SubscribeError::CursorInUse`] if a subscription uses the cursor, [`SubscribeError::Cursor`] if the disk
     /// failed, and [`SubscribeError::NodeEnded`].
     pub async fn forget_cursor(&self, name: impl Into<String>) -> Result<(), SubscribeError> {
-        self.addr()
-            .send(ForgetCursor(name.into()))
+        self.request(ForgetCursor(name.into()), SubscribeError::NodeEnded)
             .await
-            .unwrap_or(Err(SubscribeError::NodeEnded))
     }
 }

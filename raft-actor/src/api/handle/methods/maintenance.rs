@@ -26,10 +26,8 @@ impl Raft {
     /// # Errors
     /// [`BackupError`]. You can always repeat the request.
     pub async fn open_backup(&self, consistency: Consistency) -> Result<BackupStream, BackupError> {
-        self.addr()
-            .send(OpenBackup::new(consistency))
+        self.request(OpenBackup::new(consistency), ReadError::NodeEnded.into())
             .await
-            .unwrap_or(Err(ReadError::NodeEnded.into()))
     }
 
     /// Takes a snapshot now and returns the last log entry that it covers; see [`TakeSnapshot`].
@@ -37,10 +35,7 @@ impl Raft {
     /// # Errors
     /// [`SnapshotError`]. The log then keeps its entries.
     pub async fn take_snapshot(&self) -> Result<LogId, SnapshotError> {
-        self.addr()
-            .send(TakeSnapshot)
-            .await
-            .unwrap_or(Err(SnapshotError::NodeEnded))
+        self.request(TakeSnapshot, SnapshotError::NodeEnded).await
     }
 
     /// Removes old entries from this node's log at once. **This deletes history**; see [`ShortenLog`].
@@ -48,10 +43,7 @@ impl Raft {
     /// # Errors
     /// [`ShortenLogError`]. You can always repeat the call.
     pub async fn shorten_log(&self, request: ShortenLog) -> Result<(), ShortenLogError> {
-        self.addr()
-            .send(request)
-            .await
-            .unwrap_or(Err(SnapshotError::NodeEnded.into()))
+        self.request(request, SnapshotError::NodeEnded.into()).await
     }
 
     /// Compares the [fingerprints](crate::StateMachine::fingerprint) of all replicas at one log entry. The cluster also
@@ -65,10 +57,8 @@ impl Raft {
     /// # Errors
     /// [`CompareError`]. You can always repeat the call.
     pub async fn compare(&self) -> Result<Comparison, CompareError> {
-        self.addr()
-            .send(Compare::default())
+        self.request(Compare::default(), CompareError::NodeEnded)
             .await
-            .unwrap_or(Err(CompareError::NodeEnded))
     }
 
     /// Compares the replicas, and declares that the voter `node` has the correct state. That can be a node in the
@@ -89,10 +79,8 @@ impl Raft {
     /// # Errors
     /// [`CompareError`]. You can always repeat the call.
     pub async fn trust(&self, node: NodeId) -> Result<Comparison, CompareError> {
-        self.addr()
-            .send(Compare::trusting(node))
+        self.request(Compare::trusting(node), CompareError::NodeEnded)
             .await
-            .unwrap_or(Err(CompareError::NodeEnded))
     }
 
     /// Returns the versions of the state machine and of the library that the cluster uses, and which members prevent a

@@ -23,10 +23,7 @@ impl Raft {
     /// [`MembershipError::NoLeader`] if no leader is found within 10 s, and [`MembershipError::TimedOut`] if the leader
     /// does not answer within this time.
     pub async fn members(&self) -> Result<Members, MembershipError> {
-        self.addr()
-            .send(GetMembers)
-            .await
-            .unwrap_or(Err(MembershipError::NodeEnded))
+        self.request(GetMembers, MembershipError::NodeEnded).await
     }
 
     /// Removes another node from the cluster permanently; see [`ChangeMembership::remove`]. You can call this on any
@@ -98,10 +95,7 @@ impl Raft {
         &self,
         change: ChangeMembership,
     ) -> Result<MembershipChanged, MembershipError> {
-        self.addr()
-            .send(change)
-            .await
-            .unwrap_or(Err(MembershipError::NodeEnded))
+        self.request(change, MembershipError::NodeEnded).await
     }
 
     /// Returns a copy of the members and their health, on which you can try changes; see [`DryRun`].
@@ -109,10 +103,7 @@ impl Raft {
     /// # Errors
     /// [`MembershipError::NoLeader`] or [`MembershipError::TimedOut`]; see [`BeginDryRun`].
     pub async fn dry_run(&self) -> Result<DryRun, MembershipError> {
-        self.addr()
-            .send(BeginDryRun)
-            .await
-            .unwrap_or(Err(MembershipError::NodeEnded))
+        self.request(BeginDryRun, MembershipError::NodeEnded).await
     }
 
     /// Runs `task` whenever this node is the leader, and returns when the node has ended. Call it on every node. The
@@ -177,10 +168,7 @@ impl Raft {
         to: impl Into<Option<NodeId>>,
     ) -> Result<NodeId, MembershipError> {
         let transfer = TransferLeadership { to: to.into() };
-        self.addr()
-            .send(transfer)
-            .await
-            .unwrap_or(Err(MembershipError::NodeEnded))
+        self.request(transfer, MembershipError::NodeEnded).await
     }
 
     /// Sets the leadership priority of a node. The default is 0, and the voter with the highest priority leads when it
@@ -209,10 +197,8 @@ impl Raft {
         name: impl Into<String>,
         value: impl Into<String>,
     ) -> Result<(), LabelError> {
-        self.addr()
-            .send(SetLabel::new(name, value))
+        self.request(SetLabel::new(name, value), LabelError::NodeEnded)
             .await
-            .unwrap_or(Err(LabelError::NodeEnded))
     }
 
     /// Returns a receiver that always holds the leader and the labels of all members, and can wait for changes. Every

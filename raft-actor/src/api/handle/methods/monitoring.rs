@@ -34,10 +34,7 @@ impl Raft {
     /// # Errors
     /// [`NodeEnded`] if the node was shut down.
     pub async fn report(&self) -> Result<ClusterReport, NodeEnded> {
-        self.addr()
-            .send(GetReport::cluster())
-            .await
-            .unwrap_or(Err(NodeEnded))
+        self.request(GetReport::cluster(), NodeEnded).await
     }
 
     /// Returns a [report](Self::report) without asking the peers. Their details are missing, or those of earlier
@@ -46,10 +43,7 @@ impl Raft {
     /// # Errors
     /// [`NodeEnded`] if the node was shut down.
     pub async fn local_report(&self) -> Result<ClusterReport, NodeEnded> {
-        self.addr()
-            .send(GetReport::local())
-            .await
-            .unwrap_or(Err(NodeEnded))
+        self.request(GetReport::local(), NodeEnded).await
     }
 
     /// Returns whether this node can serve requests, whether its process should be restarted, and which problems need
