@@ -366,7 +366,7 @@ impl Handler<Kill> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, _: Kill, _: &mut Self::Context) {
-        self.memory.stop_failures.begin_ending();
+        self.shared.memory.stop_failures.begin_ending();
         self.queue.close();
         self.node.do_send(Kill);
     }

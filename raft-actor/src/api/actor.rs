@@ -13,11 +13,10 @@ use std::time::{Duration, Instant};
 
 use actix::prelude::*;
 
-use crate::api::handle::HandleSystem;
+use crate::api::handle::SharedState;
 use crate::api::proposals::FailureLog;
 use crate::api::stop::NodeEnd;
 use crate::api::subscriptions::SubscribeLog;
-use crate::api::unconfirmed::UnconfirmedCommands;
 use crate::api::watchers::StatusWatchers;
 use crate::comparison::{Compare, CompareError};
 use crate::delivery::{Delivery, SystemWatch};
@@ -34,7 +33,7 @@ use crate::message::reply::DeferredReply;
 use crate::messages::{
     AdvertiseUrl, GetHealth, GetReport, GetStatus, ReadIndex, TakeSnapshot, Watch,
 };
-use crate::metrics::{Counter, Registry};
+use crate::metrics::Counter;
 use crate::monitoring::{NodeStatus, Phase};
 use crate::node::parts::Components;
 use crate::node::{Node, QueueRead};
@@ -86,28 +85,19 @@ pub struct RaftActor {
     pub(crate) delivery: Addr<Delivery>,
     pub(crate) queue: Rc<ProposalQueue>,
     pub(crate) read_limiter: ReadLimiter,
-    pub(crate) unconfirmed: UnconfirmedCommands,
     pub(crate) failure_log: Rc<FailureLog>,
     pub(crate) subscribe_log: Rc<SubscribeLog>,
     pub(crate) leader_task_failures: Counter,
     pub(crate) status_watchers: StatusWatchers,
-    pub(crate) handle_system: HandleSystem,
     pub(crate) components: Components,
     /// The status to report when the node's actor has stopped.
     pub(crate) last_status: NodeStatus,
     pub(crate) published_state: Rc<PublishedState>,
-    pub(crate) metrics: Registry,
-    pub(crate) propose_timeout: Duration,
-    pub(crate) max_command_bytes: usize,
-    pub(crate) tls_ca: Option<std::path::PathBuf>,
     pub(crate) has_own_thread: bool,
     pub(crate) has_own_system: bool,
-    pub(crate) has_database: bool,
-    pub(crate) has_typed_commands: bool,
     /// Whether the node has a state machine or a limit for the length of its log.
     pub(crate) can_compact: bool,
-    pub(crate) memory: std::sync::Arc<crate::shared::memory::SharedMemory>,
-    pub(crate) sql_hook: Option<crate::tools::sql::SqlHook>,
+    pub(crate) shared: SharedState,
 }
 
 impl Actor for RaftActor {
@@ -183,7 +173,7 @@ macro_rules! forward {
 
             fn handle(&mut self, message: $message, _: &mut Self::Context) -> Self::Result {
                 let sent = self.$actor.send(message);
-                let stop_failures = self.memory.stop_failures.clone();
+                let stop_failures = self.shared.memory.stop_failures.clone();
                 Box::pin(async move {
                     let response = sent.await.unwrap_or($fallback);
                     if $crate::api::actor::ForwardedResponse::is_error(&response) {

@@ -88,7 +88,7 @@ impl Handler<OpenBackup> for RaftActor {
         let dir = self.node.send(GetDataFolder);
         let actor = ctx.address();
         let node = self.node.clone();
-        let rate = self.memory.transfer_rate.clone();
+        let rate = self.shared.memory.transfer_rate.clone();
 
         Box::pin(async move {
             let dir = dir

@@ -25,8 +25,8 @@ use bytes::Bytes;
 pub use channels::{CommandReceiver, CommandSender, RecvCommandError};
 pub use leader_task::{Leadership, TaskResult, WatchLeadership};
 pub use session::Session;
-pub(crate) use system::HandleSystem;
-use system::{NodeSystem, SharedState};
+use system::NodeSystem;
+pub(crate) use system::{HandleSystem, SharedState};
 pub use typed::TypedRaft;
 pub use updates::{RecvAppliedError, Updates};
 

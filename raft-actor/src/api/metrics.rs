@@ -15,7 +15,7 @@ impl Handler<GetMetrics> for RaftActor {
     type Result = String;
 
     fn handle(&mut self, _: GetMetrics, _: &mut Self::Context) -> Self::Result {
-        self.metrics.render()
+        self.shared.render_metrics()
     }
 }
 

@@ -90,7 +90,7 @@ impl Handler<Propose> for RaftActor {
     type Result = LoggedReply<QueuedReply>;
 
     fn handle(&mut self, mut message: Propose, _: &mut Self::Context) -> Self::Result {
-        if self.has_database {
+        if self.shared.has_database {
             message.escape_prefix();
         }
 
@@ -104,7 +104,7 @@ impl Handler<ProposeBatch> for RaftActor {
     type Result = LoggedReply<DeferredReply<Vec<Outcome>>>;
 
     fn handle(&mut self, mut batch: ProposeBatch, _: &mut Self::Context) -> Self::Result {
-        if self.has_database {
+        if self.shared.has_database {
             batch.0.iter_mut().for_each(Propose::escape_prefix);
         }
 
@@ -126,7 +126,7 @@ impl Handler<QueueBatch> for RaftActor {
     fn handle(&mut self, QueueBatch(mut batch): QueueBatch, _: &mut Self::Context) -> Self::Result {
         for propose in &mut batch {
             propose.on_busy = OnBusy::Wait;
-            if self.has_database {
+            if self.shared.has_database {
                 propose.escape_prefix();
             }
         }

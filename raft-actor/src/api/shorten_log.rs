@@ -30,7 +30,7 @@ impl Handler<ShortenLog> for RaftActor {
 
     fn handle(&mut self, request: ShortenLog, _: &mut Self::Context) -> Self::Result {
         let shortened = shorten(request, self.node.clone(), self.delivery.clone());
-        let stop_failures = self.memory.stop_failures.clone();
+        let stop_failures = self.shared.memory.stop_failures.clone();
         Box::pin(async move { shortened.await.inspect_err(|_| stop_failures.record()) })
     }
 }

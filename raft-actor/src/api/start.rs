@@ -4,7 +4,7 @@ use actix::Addr;
 use raft_core::NodeId;
 
 use super::unconfirmed::UnconfirmedCommands;
-use crate::api::handle::HandleSystem;
+use crate::api::handle::{HandleSystem, SharedState};
 use crate::api::proposals::FailureLog;
 use crate::api::subscriptions::SubscribeLog;
 use crate::api::watchers::StatusWatchers;
@@ -138,10 +138,6 @@ impl RaftActor {
                 config.propose_timeout,
                 started.handles.memory.stop_failures.clone(),
             ),
-            unconfirmed: UnconfirmedCommands::new(
-                config.propose_timeout,
-                started.handles.memory.stop_failures.clone(),
-            ),
             failure_log: FailureLog::new(id).into(),
             subscribe_log: SubscribeLog::new(id).into(),
             leader_task_failures: started
@@ -149,22 +145,28 @@ impl RaftActor {
                 .metrics
                 .counter("raft_leader_task_failures_total", &[]),
             status_watchers: StatusWatchers::default(),
-            handle_system: HandleSystem::default(),
             components: started.components,
             published_state: started.handles.published_state,
-            metrics: started.handles.metrics,
-            propose_timeout: config.propose_timeout,
-            max_command_bytes: config.max_command_bytes,
-            tls_ca: config.tls_ca,
             has_own_thread: !config.current_thread,
             has_own_system: config.has_own_system,
-            has_database: started.has_database,
-            has_typed_commands: started.has_typed_commands,
             can_compact: started.has_machine || config.retention.is_some(),
-            memory: started.handles.memory,
-            sql_hook: started
-                .sql_hook
-                .and_then(|hook| hook.downcast_ref().copied()),
+            shared: SharedState {
+                unconfirmed: UnconfirmedCommands::new(
+                    config.propose_timeout,
+                    started.handles.memory.stop_failures.clone(),
+                ),
+                handle_system: HandleSystem::default(),
+                metrics: Some(started.handles.metrics),
+                propose_timeout: config.propose_timeout,
+                max_command_bytes: config.max_command_bytes,
+                tls_ca: config.tls_ca,
+                has_database: started.has_database,
+                has_typed_commands: started.has_typed_commands,
+                memory: started.handles.memory,
+                sql_hook: started
+                    .sql_hook
+                    .and_then(|hook| hook.downcast_ref().copied()),
+            },
         })
     }
 }

@@ -33,13 +33,13 @@ pub(super) fn wait_for_end(node: &Addr<Node>) -> NodeEnd {
 impl RaftActor {
     /// Refuses further proposals, and returns a future that stops the node. This actor keeps running.
     fn shut_down(&self) -> impl Future<Output = StopResult> + use<> {
-        self.memory.stop_failures.begin_ending();
-        let has_pending_commands = self.unconfirmed.close();
+        self.shared.memory.stop_failures.begin_ending();
+        let has_pending_commands = self.shared.unconfirmed.close();
         if !has_pending_commands {
             self.queue.close();
         }
 
-        let unconfirmed = self.unconfirmed.clone();
+        let unconfirmed = self.shared.unconfirmed.clone();
         let node = self.node.clone();
         let node_end = self.node_end.clone();
         let components = self.components.clone();
@@ -115,7 +115,7 @@ impl Handler<SystemStopped> for RaftActor {
 
         let shutdown = self.shut_down().into_actor(self);
         // The stop has ended actors that a handler may need, which is like a failed request.
-        self.memory.stop_failures.record();
+        self.shared.memory.stop_failures.record();
         ctx.spawn(shutdown.map(|_, actor, ctx| {
             // The actor of a failed node would keep running, and it has an address of this actor.
             actor.node.do_send(StopNodeActors);
@@ -129,7 +129,7 @@ impl Handler<WaitForEnd> for RaftActor {
 
     fn handle(&mut self, _: WaitForEnd, _: &mut Self::Context) -> Self::Result {
         let node_end = self.node_end.clone();
-        let unconfirmed = self.unconfirmed.clone();
+        let unconfirmed = self.shared.unconfirmed.clone();
         CancellableWait::new(async move {
             node_end.await?;
             unconfirmed.check_all_committed()
@@ -142,7 +142,7 @@ impl Handler<Leave> for RaftActor {
 
     fn handle(&mut self, message: Leave, ctx: &mut Self::Context) -> Self::Result {
         let node = self.node.clone();
-        let unconfirmed = self.unconfirmed.clone();
+        let unconfirmed = self.shared.unconfirmed.clone();
         let actor = ctx.address();
 
         Box::pin(async move {
@@ -168,7 +168,7 @@ impl Handler<LeaveWithChannel> for RaftActor {
 
     fn handle(&mut self, message: LeaveWithChannel, _: &mut Self::Context) {
         let node = self.node.clone();
-        let unconfirmed = self.unconfirmed.clone();
+        let unconfirmed = self.shared.unconfirmed.clone();
         let mut views = self.published_state.subscribe();
 
         actix_rt::spawn(async move {

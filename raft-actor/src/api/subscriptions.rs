@@ -93,7 +93,7 @@ impl RaftActor {
         }
 
         if message.start == Position::Now {
-            self.memory.history_end.hold_proposals_until_known();
+            self.shared.memory.history_end.hold_proposals_until_known();
         }
         // A subscriber outside of actix can still depend on the actors in the node's system.
         if message.system.is_none() && !self.has_own_system {
@@ -115,7 +115,7 @@ impl Handler<Subscribe> for RaftActor {
             .then(|| Rc::clone(&self.subscribe_log));
         let started = self.start_subscription(message);
         let node = ctx.address().downgrade();
-        let stop_failures = self.memory.stop_failures.clone();
+        let stop_failures = self.shared.memory.stop_failures.clone();
 
         let answer = Box::pin(async move {
             let mut subscription = started.await.inspect_err(|_| stop_failures.record())?;

@@ -165,7 +165,7 @@ impl Handler<TaskFailed> for RaftActor {
         _: &mut Self::Context,
     ) -> Self::Result {
         // A shutdown makes the task's requests fail shortly before the task is dropped.
-        if !self.memory.stop_failures.is_ending() {
+        if !self.shared.memory.stop_failures.is_ending() {
             self.leader_task_failures.increment(1);
             // The text is quoted, because it can contain a user's input.
             tracing::error!(

@@ -31,15 +31,22 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone, Default)]
 pub(crate) struct SharedState {
     pub(crate) metrics: Option<Registry>,
-    pub(super) unconfirmed: UnconfirmedCommands,
-    pub(super) propose_timeout: Duration,
-    pub(super) max_command_bytes: usize,
-    pub(super) tls_ca: Option<std::path::PathBuf>,
+    pub(crate) unconfirmed: UnconfirmedCommands,
+    pub(crate) propose_timeout: Duration,
+    pub(crate) max_command_bytes: usize,
+    pub(crate) tls_ca: Option<std::path::PathBuf>,
     pub(crate) sql_hook: Option<crate::tools::sql::SqlHook>,
     pub(crate) has_database: bool,
-    pub(super) has_typed_commands: bool,
+    pub(crate) has_typed_commands: bool,
     pub(crate) memory: Arc<crate::shared::memory::SharedMemory>,
-    pub(super) handle_system: HandleSystem,
+    pub(crate) handle_system: HandleSystem,
+}
+
+impl SharedState {
+    /// Returns the metrics as text, which is empty if the node ended before the handle was created.
+    pub(crate) fn render_metrics(&self) -> String {
+        self.metrics.as_ref().map_or_default(Registry::render)
+    }
 }
 
 /// The system that all handles from [`Raft::from_addr`](crate::Raft::from_addr) share, as long as one of them exists.
@@ -72,18 +79,7 @@ impl Handler<GetSharedState> for RaftActor {
     type Result = MessageResult<GetSharedState>;
 
     fn handle(&mut self, _: GetSharedState, _: &mut Self::Context) -> Self::Result {
-        MessageResult(SharedState {
-            metrics: Some(self.metrics.clone()),
-            unconfirmed: self.unconfirmed.clone(),
-            propose_timeout: self.propose_timeout,
-            max_command_bytes: self.max_command_bytes,
-            tls_ca: self.tls_ca.clone(),
-            sql_hook: self.sql_hook,
-            has_database: self.has_database,
-            has_typed_commands: self.has_typed_commands,
-            memory: self.memory.clone(),
-            handle_system: self.handle_system.clone(),
-        })
+        MessageResult(self.shared.clone())
     }
 }
 

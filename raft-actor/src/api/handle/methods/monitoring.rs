@@ -4,7 +4,6 @@ use tokio::sync::watch;
 
 use crate::errors::NodeEnded;
 use crate::messages::{GetHealth, GetReport, GetStatus, Watch};
-use crate::metrics::Registry;
 use crate::monitoring::{Health, NodeStatus, NodeView};
 use crate::{ClusterReport, Raft};
 
@@ -82,11 +81,7 @@ impl Raft {
     /// [text format]: https://prometheus.io/docs/instrumenting/exposition_formats/
     #[must_use]
     pub fn metrics(&self) -> String {
-        self.shared
-            .metrics
-            .as_ref()
-            .map(Registry::render)
-            .unwrap_or_default()
+        self.shared.render_metrics()
     }
 
     /// Returns the status of this node and what it knows about the cluster. This also works after the node has failed.
