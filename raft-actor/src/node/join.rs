@@ -195,7 +195,8 @@ pub(crate) async fn join_cluster(
     let (mut prepared, node) = prepare_node(config, machine, guard).await?;
     prepared.config.join_addresses.clone_from(&addresses);
     if let Some(id) = node {
-        return continue_as_member(prepared, id).await;
+        find_members(&mut prepared, &addresses).await?;
+        return Ok((prepared, id));
     }
 
     prepared.check_no_first_state()?;
@@ -207,16 +208,6 @@ pub(crate) async fn join_cluster(
     let (welcome, address, bound) = joining.run_until_admitted(listening).await?;
     prepared.listener = Some(bound);
     let id = record_admission(&mut prepared, &welcome, &address)?;
-    Ok((prepared, id))
-}
-
-/// Prepares the member `id`, after asking at its join addresses where the other members are.
-async fn continue_as_member(
-    mut prepared: PreparedNode,
-    id: NodeId,
-) -> Result<(PreparedNode, NodeId), StartError> {
-    let addresses = prepared.config.join_addresses.clone();
-    find_members(&mut prepared, &addresses).await?;
     Ok((prepared, id))
 }
 

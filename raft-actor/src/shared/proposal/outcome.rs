@@ -71,7 +71,7 @@ pub(crate) fn to_opened(outcome: ProposalOutcome) -> Result<SessionId, ProposeEr
     let settled = outcome?;
     match settled.outcome {
         EntryOutcome::SessionOpened { session } => Ok(session),
-        _ => Err(to_propose_error(settled, None)),
+        _ => Err(to_propose_error(settled)),
     }
 }
 
@@ -82,7 +82,7 @@ pub(crate) fn to_closed(outcome: ProposalOutcome, request: &Request) -> Result<(
         (EntryOutcome::SessionExpired, Request::Close { session }) => {
             Err(ProposeError::SessionExpired(*session))
         }
-        _ => Err(to_propose_error(settled, None)),
+        _ => Err(to_propose_error(settled)),
     }
 }
 
@@ -98,8 +98,8 @@ pub(crate) fn to_cancel_result(
 }
 
 /// Converts an unsuccessful outcome into the error for the caller.
-pub(crate) fn to_propose_error(settled: Settled, id: Option<ProposalId>) -> ProposeError {
-    to_committed(settled, id)
+fn to_propose_error(settled: Settled) -> ProposeError {
+    to_committed(settled, None)
         .err()
         .unwrap_or(ProposeError::Malformed)
 }
