@@ -222,11 +222,6 @@ impl<P: ApplierPorts> Applier<P> {
         self.replica.borrow()
     }
 
-    #[cfg(test)]
-    pub(crate) fn replica_mut(&self) -> std::cell::RefMut<'_, Replica> {
-        self.replica.borrow_mut()
-    }
-
     #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn ports_mut(&mut self) -> &mut P {
         &mut self.ports

@@ -20,6 +20,12 @@ use crate::{
     StateMachine, write_snapshot,
 };
 
+impl<P: ApplierPorts> Applier<P> {
+    pub(crate) fn replica_mut(&self) -> std::cell::RefMut<'_, Replica> {
+        self.replica.borrow_mut()
+    }
+}
+
 mod cursors;
 pub(crate) mod folder;
 mod lost_subscribers;

@@ -1,8 +1,8 @@
 //! The variants of a program's command, which let a release add one without a new version.
 //!
-//! The node that sends or appends a command checks its variant; see `group/commands/proposals/variants.rs`. It then either *marks*
-//! the command, or makes it *invalid* for every program. A node that lacks the variant of a marked command is too old, and
-//! waits. It refuses any other command that it cannot decode, as all nodes do.
+//! The node that sends or appends a command checks its variant; see `group/commands/proposals/variants.rs`. It then either
+//! *marks* the command, or makes it *invalid* for every program. A node that lacks the variant of a marked command is too
+//! old, and waits. It refuses any other command that it cannot decode, as all nodes do.
 //!
 //! The mark is the encoding of the variant's name as `str 32`, which MessagePack otherwise uses only from 64 KiB on. So
 //! every release decodes a marked command. A list of variants in the log would instead need a library version, and

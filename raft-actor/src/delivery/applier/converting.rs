@@ -1,5 +1,5 @@
-//! The applier's part in [converting](crate::group::integrity::conversion) a database: it says whether a conversion can begin, and
-//! carries it out between two batches.
+//! The applier's part in [converting](crate::group::integrity::conversion) a database: it says whether a conversion can
+//! begin, and carries it out between two batches.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};

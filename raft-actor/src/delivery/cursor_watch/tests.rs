@@ -16,7 +16,7 @@ use crate::delivery::recent::RecentEntries;
 use crate::delivery::replica::Batch;
 use crate::delivery::{Delivery, Replica};
 use crate::ledger::Request;
-use crate::shared::integrity::Finding;
+use crate::shared::integrity::{Finding, Integrity};
 use crate::{ApplyError, Config, EntryContext, Position, Raft, RaftActor, SimpleStateMachine};
 
 const NODE: NodeId = NodeId(1);
@@ -186,14 +186,7 @@ async fn no_event_waits_on_a_node_that_delivers_nothing() {
     drop(watched.log.replica.borrow_mut().integrity.record(minority));
     assert_eq!(watched.final_warning(), None);
 
-    drop(
-        watched
-            .log
-            .replica
-            .borrow_mut()
-            .integrity
-            .record(Finding::AllEqual),
-    );
+    watched.log.replica.borrow_mut().integrity = Integrity::default();
     assert_eq!(watched.final_warning(), Some(1));
 }
 

@@ -127,7 +127,8 @@ impl<P: Ports> Group<P> {
         self.view.leads() && self.memory.is_lagging(self.ports.applied().index)
     }
 
-    /// Proposes an entry without effect, as for the [timer](crate::group::commands::timer), unless other entries wait to be applied.
+    /// Proposes an entry without effect, as for the [timer](crate::group::commands::timer), unless other entries wait to be
+    /// applied.
     pub(crate) fn propose_empty_entry(&mut self) {
         let now = self.view.now.instant;
         let applied = self.ports.applied().index;

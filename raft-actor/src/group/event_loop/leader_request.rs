@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use actix::Message;
 
+use super::event::Event;
 use crate::MembershipError;
-use crate::group::event_loop::event::Event;
 use crate::group::membership::requests::{Op, Requester, Response};
 use crate::members::{ChangeMembership, GetMembers, TransferLeadership};
 use crate::message::change::DEFAULT_TIMEOUT;

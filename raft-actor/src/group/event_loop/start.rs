@@ -166,10 +166,7 @@ impl<L: Link> RecoveredGroup<L> {
             log_clock,
             serving: Serving::new(progress, last),
             integrity: Integrity::of(&notes),
-            replica_status: ReplicaStatus {
-                ignores_responses: !config.compare_responses,
-                ..ReplicaStatus::default()
-            },
+            replica_status: ReplicaStatus::default(),
             labels: (!config.labels.is_empty()).then(|| config.labels.clone()),
             last_client_command: LogIndex::ZERO,
             has_known_leader: false,

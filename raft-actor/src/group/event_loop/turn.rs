@@ -2,15 +2,15 @@
 
 use raft_core::{Input, Raft};
 
+use super::event::Event;
 use crate::config::TICK;
-use crate::group::event_loop::event::Event;
 use crate::group::view::ports::WriteResults;
 use crate::group::view::tick_clock::ElapsedTicks;
 use crate::group::{Group, Now, Ports};
 use crate::shared::message::ToDelivery;
 
 impl<P: Ports> Group<P> {
-    /// Handles an event. This is the only entry point of the group, except for [`read`](Self::read), which only queues
+    /// Handles an event. This is the only entry point of the group, except for [`queue_read`](Self::queue_read), which only queues
     /// a read.
     pub(crate) fn handle(&mut self, now: Now, event: Event) {
         let _span = self.span().entered();

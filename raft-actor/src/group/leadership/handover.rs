@@ -1,5 +1,5 @@
-//! Keeps the leadership on a node that [can serve](crate::group::view::serving) requests. Also exchanges the status reports from
-//! which nodes learn which peers can serve.
+//! Keeps the leadership on a node that [can serve](crate::group::view::serving) requests. Also exchanges the status reports
+//! from which nodes learn which peers can serve.
 //!
 //! Invariants:
 //! - A leader that cannot serve transfers the leadership only to a voter that has been ahead of it for a while. So a
@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 use raft_core::quorum::majority;
 use raft_core::{LogIndex, NodeId, PreVote, Raft, Term};
 
+use super::successor::Reason;
 use crate::config::TICK;
-use crate::group::leadership::successor::Reason;
 use crate::group::view::messages::status_report::REPORT_INTERVAL;
 use crate::group::{Group, GroupView, Lifecycle, Ports, StatusReport};
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use raft_core::LogIndex;
 
-use crate::group::leadership::successor::Reason;
+use super::successor::Reason;
 use crate::group::membership::ranking::SLOW_FOLLOWER_SYNCS;
 use crate::group::{Group, Ports};
 

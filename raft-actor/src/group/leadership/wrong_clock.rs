@@ -23,8 +23,8 @@ use std::time::{Duration, Instant};
 use raft_core::quorum::majority;
 use raft_core::{NodeId, Term};
 
-use crate::group::leadership::clock_warning::{MAX_CLOCK_ERROR_MS, MIN_DIFFERENCE_TIME};
-use crate::group::leadership::successor::Reason;
+use super::clock_warning::{MAX_CLOCK_ERROR_MS, MIN_DIFFERENCE_TIME};
+use super::successor::Reason;
 use crate::group::{Group, GroupView, Ports};
 
 /// Two nodes' measurements of the same clocks can differ by this much, because reports have different ages.

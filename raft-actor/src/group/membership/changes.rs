@@ -20,9 +20,9 @@ use raft_core::membership::{Configuration, MemberChange};
 use raft_core::{Incarnation, LogIndex, NodeId, Raft, Role, Term};
 use raft_net::{PeerCertificate, Refusal};
 
+use super::requests::Response;
 use crate::MembershipError;
 use crate::config::step::Step;
-use crate::group::membership::requests::Response;
 use crate::group::view::messages::inquiry::JoinRequest;
 use crate::group::{Group, GroupView, Ports};
 use crate::members::MembershipChanged;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use raft_core::NodeId;
 use raft_net::{DisconnectReason, PeerEvent, Refusal};
 
+use super::only_voter::check_not_old_copy;
 use crate::NodeFailure;
-use crate::group::membership::only_voter::check_not_old_copy;
 use crate::group::view::departure::PeerExitDetector;
 use crate::group::view::members::ConfigurationStatus;
 use crate::group::{Group, Lifecycle, Peer, Ports};

@@ -22,10 +22,10 @@ use raft_core::quorum::majority;
 use raft_net::Refusal;
 use raft_storage::MetadataUpdate;
 
+use super::requests::{Op, Requester, Response};
 use crate::MembershipError;
 use crate::config::MAX_TIMEOUT;
 use crate::config::step::Step;
-use crate::group::membership::requests::{Op, Requester, Response};
 use crate::group::{AfterMetadataWrite, Group, GroupView, Lifecycle, Ports};
 use crate::members::Leave;
 use crate::message::change::DEFAULT_TIMEOUT;

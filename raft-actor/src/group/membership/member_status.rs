@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_core::membership::Configuration;
 use raft_core::{NodeId, PeerState, Role, Status};
 
+use super::tolerance::compute_tolerance;
 use crate::group::GroupView;
-use crate::group::membership::tolerance::compute_tolerance;
 use crate::group::view::messages::truncate_reason;
 use crate::members::{MemberRole, MemberStatus, Members};
 use crate::message::status::{FailureTolerance, UnhealthyReason};

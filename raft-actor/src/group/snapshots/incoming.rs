@@ -9,7 +9,7 @@ use raft_core::{
 use raft_net::{ChunkSink, SnapshotOffer, SnapshotReceiver};
 use raft_storage::{SnapshotSink, Snapshots};
 
-use crate::group::snapshots::space::SpaceMonitor;
+use super::space::SpaceMonitor;
 use crate::machine::snapshot_file::{error_text, open};
 
 /// Receives snapshots from peers, and writes them to files.
@@ -47,8 +47,8 @@ impl IncomingSnapshots {
 pub(crate) struct SnapshotFilter {
     pub(super) term: Term,
     pub(super) leader: Option<NodeId>,
-    /// The node needs no snapshot that ends at or before this index. During a [rebuild](crate::group::integrity::compare), this index can
-    /// be lower than Raft's commit index.
+    /// The node needs no snapshot that ends at or before this index. During a [rebuild](crate::group::integrity::compare),
+    /// this index can be lower than Raft's commit index.
     pub(super) commit_index: LogIndex,
     /// Why the node accepts no snapshot at all.
     pub(super) refusal: Option<&'static str>,

@@ -1,8 +1,8 @@
 //! Decides how many entries stay in the log after a snapshot (the *margin*), and keeps the log within its disk.
 //!
-//! The *room* is the disk space that the log can use; see [`SpaceMonitor`](crate::group::snapshots::space::SpaceMonitor). On a small
-//! disk, a default margin gets a third of it, and the growth between two snapshots an eighth. The rest is for lagging
-//! followers, the store's own files and a growing state.
+//! The *room* is the disk space that the log can use; see [`SpaceMonitor`](crate::group::snapshots::space::SpaceMonitor).
+//! On a small disk, a default margin gets a third of it, and the growth between two snapshots an eighth. The rest is for
+//! lagging followers, the store's own files and a growing state.
 //!
 //! Invariant: lack of room never shortens a plain log, a margin that the user has set, or the entries that a named
 //! cursor would otherwise find. An outvoted node takes no snapshots at all.

@@ -29,10 +29,10 @@ use std::time::{Duration, Instant};
 
 use raft_core::{Input, LogId, LogIndex, NodeId, Persist, SnapshotMeta, WriteId};
 
+use self::checkpoints::Checkpoints;
+use self::retention::Retention;
+use self::shorten::ShortenRequest;
 use crate::errors::SnapshotError;
-use crate::group::snapshots::checkpoints::Checkpoints;
-use crate::group::snapshots::retention::Retention;
-use crate::group::snapshots::shorten::ShortenRequest;
 use crate::group::{Group, Lifecycle, Ports, Task};
 use crate::machine::disk::damage::{Damage, StateError};
 use crate::machine::snapshot_file::{CapturedState, SnapshotKind, WrittenSnapshot, substitute_id};
@@ -410,7 +410,7 @@ impl<P: Ports> Group<P> {
         }
         if let Some(finding) = &finding {
             tracing::warn!(%last, "this snapshot contains damage, because no intact node is known: {finding}");
-            self.healing.database.in_snapshot = Some(last.index);
+            self.healing.damaged_copy = Some(last.index);
         }
 
         // A substitute has the same state as a damaged snapshot, and is only sent to followers. Raft accepts no second

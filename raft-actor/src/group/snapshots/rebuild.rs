@@ -6,8 +6,8 @@
 //!
 //! Invariants:
 //! - An outvoted node accepts no snapshot without an operator's decision.
-//! - Nothing is replaced before the state is durably [set aside](crate::delivery::compare::set_aside), and the state machine has shown that
-//!   it can restore the snapshot.
+//! - Nothing is replaced before the state is durably [set aside](crate::delivery::compare::set_aside), and the state
+//!   machine has shown that it can restore the snapshot.
 //! - A leader whose own state may differ sends no snapshot for a rebuild.
 //! - After a crash before the snapshot is recorded, the rebuild begins again.
 

@@ -14,8 +14,8 @@ use raft_core::LogIndex;
 use raft_net::lock;
 use raft_storage::FolderSpace;
 
+use super::margin;
 use crate::Config;
-use crate::group::snapshots::margin;
 use crate::machine::disk::space::{SnapshotSpaceFn, Space};
 use crate::monitoring::HealthWarning;
 use crate::shared::message::RecoveredState;

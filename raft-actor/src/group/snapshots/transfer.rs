@@ -5,9 +5,9 @@ use std::time::Instant;
 use raft_core::{Input, InstallSnapshot, LogIndex, NodeId, Raft};
 use raft_net::{SnapshotArrived, SnapshotSent};
 
+use super::incoming::SnapshotFilter;
 use super::{SnapshotSchedule, SnapshotStage};
 use crate::NodeFailure;
-use crate::group::snapshots::incoming::SnapshotFilter;
 use crate::group::{Group, Lifecycle, Ports, Task};
 use crate::machine::snapshot_file::SnapshotKind;
 use crate::message::reply::Reply;

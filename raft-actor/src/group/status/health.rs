@@ -9,8 +9,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use raft_core::WriteId;
 use raft_net::CertificateKind;
 
+use super::leaderless::LeaderlessMonitor;
 use crate::group::membership::tolerance::{ToleranceMonitor, ToleranceNotice};
-use crate::group::status::leaderless::LeaderlessMonitor;
 use crate::group::{Group, Ports};
 use crate::monitoring::HealthWarning;
 

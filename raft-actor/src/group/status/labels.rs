@@ -1,7 +1,7 @@
 //! Labels: short texts that each member publishes, such as the address of its own service.
 //!
-//! A node appends its labels to every [status report](crate::group::view::serving::StatusReport). So they need no message of their
-//! own, and a lost copy does not matter.
+//! A node appends its labels to every [status report](crate::group::StatusReport). So they need no message
+//! of their own, and a lost copy does not matter.
 //!
 //! Invariants:
 //! - Labels are not in the log or on disk, and no decision of a node depends on them.
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use raft_core::NodeId;
 
-use crate::group::status::report::with_host;
+use super::report::with_host;
 use crate::group::{Group, Ports};
 use crate::message::labels::{
     ClusterLabels, LabelError, Labels, MAX_LABEL_BYTES, SetLabel, URL, is_valid_url, set,

@@ -9,7 +9,7 @@ use raft_core::membership::Configuration;
 use raft_core::quorum::majority;
 use raft_net::LocalNode;
 
-use crate::group::status::mismatch::Mismatch;
+use super::mismatch::Mismatch;
 use crate::group::{GroupView, Lifecycle, Peer};
 use crate::message::missing_leader::{MissingLeader, MissingVoter};
 use crate::message::shell::shell_word;

@@ -10,8 +10,8 @@ use std::time::{Instant, SystemTime};
 
 use raft_core::{DurableMessage, Message, NodeId, OpenMessage, StepDownReason, Term};
 
-use crate::group::view::messages::clean_text;
-use crate::group::view::messages::summary::{MAX_SHARED_EVENTS, SharedEvent};
+use super::messages::clean_text;
+use super::messages::summary::{MAX_SHARED_EVENTS, SharedEvent};
 use crate::group::{Group, Ports};
 use crate::message::report::{HistoryEvent, HistoryKind};
 use HistoryKind::*;

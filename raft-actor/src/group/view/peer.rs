@@ -6,11 +6,11 @@ use std::time::Instant;
 use raft_net::{Abilities, Refusal};
 use tokio::sync::Semaphore;
 
-use crate::group::view::departure::PeerExitDetector;
-use crate::group::view::messages::status_report::REPORT_INTERVAL;
-use crate::group::view::messages::summary::Summary;
-use crate::group::view::replication::Replication;
-use crate::group::view::serving::PeerReportState;
+use super::departure::PeerExitDetector;
+use super::messages::status_report::REPORT_INTERVAL;
+use super::messages::summary::Summary;
+use super::replication::Replication;
+use super::serving::PeerReportState;
 use crate::group::{ReplicaStatus, StatusReport};
 use crate::ledger::Versions;
 use crate::message::labels::Labels;

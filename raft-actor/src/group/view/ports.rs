@@ -18,8 +18,8 @@ use raft_core::{
 use raft_net::{Abilities, Claim, Frame, LocalNode, PeerCertificate};
 use raft_storage::{MetadataUpdate, ReadEntries, StorageError};
 
-use crate::group::view::messages::inquiry::JoinRequest;
-use crate::group::view::messages::invitation::Invitation;
+use super::messages::inquiry::JoinRequest;
+use super::messages::invitation::Invitation;
 use crate::ledger::ApplyProgress;
 use crate::machine::snapshot_file::CapturedState;
 use crate::shared::link::{Link, SendFailure, Urgency};
@@ -118,7 +118,8 @@ pub(crate) enum Task {
         cluster: Option<ClusterId>,
         to: NodeId,
         address: Option<String>,
-        /// The id of the file to send. It differs from the snapshot's id if the file is a [substitute](crate::group::snapshots::damage).
+        /// The id of the file to send. It differs from the snapshot's id if the file is a
+        /// [substitute](crate::group::snapshots::damage).
         file: LogId,
         message: InstallSnapshot,
     },

@@ -23,8 +23,8 @@ use std::time::{Duration, Instant};
 
 use raft_core::{LogIndex, NodeId, Raft, Role, Term};
 
+use super::messages::status_report::REPORT_INTERVAL;
 use crate::config::TICK;
-use crate::group::view::messages::status_report::REPORT_INTERVAL;
 use crate::group::{GroupView, Lifecycle, Peer, StatusReport};
 use crate::ledger::{ApplyProgress, Versions};
 use crate::monitoring::NotReady;
@@ -134,7 +134,8 @@ pub(crate) struct Serving {
     not_applying: Standstill,
     /// For how long the applier has done nothing at all, not even its periodic tasks.
     blocked: Standstill,
-    /// For each voter, how many of its recent syncs were [late](crate::group::leadership::slow_disk). Empty unless this node leads.
+    /// For each voter, how many of its recent syncs were [late](crate::group::leadership::slow_disk). Empty unless this
+    /// node leads.
     pub(crate) late_syncs: BTreeMap<NodeId, u32>,
     /// The nodes whose clocks a majority contradicts, which can include this one.
     pub(crate) wrong_clocks: BTreeSet<NodeId>,

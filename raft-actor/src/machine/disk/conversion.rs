@@ -1,4 +1,5 @@
-//! Replaces a database with a copy whose pages have checksums. [`group::conversion`](crate::group::integrity::conversion) decides when.
+//! Replaces a database with a copy whose pages have checksums. [`group::conversion`](crate::group::integrity::conversion)
+//! decides when.
 //!
 //! Invariant: the copy is complete and durable before it becomes the current database, and nothing is applied in between.
 //! So a crash leaves one of two databases with the same content.

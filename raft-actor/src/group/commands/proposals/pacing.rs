@@ -1,5 +1,6 @@
-//! Decides when a leader takes the proposals from its [`ProposalQueue`](crate::group::commands::proposals::queue::ProposalQueue):
-//! immediately, or after a short delay that lets more proposals join the batch.
+//! Decides when a leader takes the proposals from its
+//! [`ProposalQueue`](crate::group::commands::proposals::queue::ProposalQueue): immediately, or after a short delay that
+//! lets more proposals join the batch.
 //!
 //! A batch costs the leader and its followers about the same, however many proposals it contains. Callers that wait for
 //! each answer before they propose again tend to split into two groups: one group's batch is being committed while the

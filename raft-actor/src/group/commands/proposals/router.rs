@@ -1,8 +1,8 @@
 //! How proposals reach the log: they get an id, and are appended here or forwarded to the leader.
 //!
 //! Invariants:
-//! - A proposal is in exactly one place: in the [`ProposalQueue`](crate::group::commands::proposals::queue::ProposalQueue), waiting for
-//!   the node's session, waiting for a leader, forwarded, or with the [`Applier`](crate::delivery::Applier).
+//! - A proposal is in exactly one place: in the [`ProposalQueue`](crate::group::commands::proposals::queue::ProposalQueue),
+//!   waiting for the node's session, waiting for a leader, forwarded, or with the [`Applier`](crate::delivery::Applier).
 //! - A proposal is resent only if the leader did not accept it, or if it has an id that prevents a duplicate. For other
 //!   proposals, the outcome is unknown if the connection breaks before the answer arrives.
 //! - A slow connection never causes a resend, because the copies would congest it. Only three things cause a resend: a
@@ -26,10 +26,10 @@ use order::{OwnRun, PeerRun, RunMark, RunState};
 use raft_core::{NodeId, Term};
 use raft_net::{Answer as PeerAnswer, ForwardOutcome, Forwarded, Frame, NotApplied};
 
+use super::own_session::OwnSession;
+use super::pacing::BatchPacer;
 use crate::ProposeError;
 use crate::errors::UnknownCause;
-use crate::group::commands::proposals::own_session::OwnSession;
-use crate::group::commands::proposals::pacing::BatchPacer;
 use crate::group::{Group, Lifecycle, Ports};
 use crate::ledger::Request;
 use crate::message::OnBusy;

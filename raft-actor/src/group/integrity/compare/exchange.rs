@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use raft_core::{LogIndex, NodeId};
 
-use crate::group::integrity::compare::STATUS_INTERVAL;
+use super::STATUS_INTERVAL;
 use crate::group::view::messages::replica_status::{decode, encode};
 use crate::group::view::messages::{COMPARISON_TAG, DIGEST_WITHOUT_VOTE_TAG};
 use crate::group::{Group, Ports, ReplicaStatus};
@@ -51,10 +51,8 @@ impl<P: Ports> Group<P> {
         digest: u128,
         announced: bool,
     ) {
-        self.send_to_all(&encode(
-            DIGEST_WITHOUT_VOTE_TAG,
-            &(index, digest, announced),
-        ));
+        let data = encode(DIGEST_WITHOUT_VOTE_TAG, &(index, digest, announced));
+        self.send_to_all(&data);
     }
 
     pub(crate) fn receive_digest_without_vote(&mut self, from: NodeId, data: &[u8]) {

@@ -142,14 +142,12 @@ impl<P: Ports> Group<P> {
 
                 // Outvoted nodes have a warning of their own. They may also wait for a snapshot, which a leader does
                 // not send while it knows of a difference.
+                let may_serve =
+                    |id| configuration.votes(id) && !self.view.is_outvoted_or_halted(id);
                 let covers_serving_voters = found
                     .members
                     .iter()
-                    .filter(|member| member.missing.is_some())
-                    .all(|member| {
-                        self.view.is_outvoted_or_halted(member.id)
-                            || !configuration.votes(member.id)
-                    });
+                    .all(|member| member.missing.is_none() || !may_serve(member.id));
                 if covers_serving_voters {
                     self.record_finding(Finding::OthersOutvoted);
                 } else if found.confirms(self.view.id, configuration) {

@@ -2,7 +2,8 @@
 //!
 //! The leader appends a *marker*, an entry without effect. Each node pins its state at that entry, hashes it on another
 //! thread, and sends the fingerprint to all peers ([`exchange`]). Every node then reaches the same [`verdict`], and keeps
-//! it as a [finding](findings). An operator can [trust](request) one node, and the others then [rebuild](crate::group::snapshots::rebuild) their states.
+//! it as a [finding](findings). An operator can [trust](request) one node, and the others then
+//! [rebuild](crate::group::snapshots::rebuild) their states.
 //!
 //! Invariants:
 //! - A majority can be wrong, so no node discards its state on its own judgement.

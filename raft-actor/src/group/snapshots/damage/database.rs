@@ -15,15 +15,6 @@ use crate::machine::disk::damage::{Damage, StateError};
 use crate::machine::fingerprint::Parts;
 use crate::shared::integrity::Finding;
 
-/// What a node knows about damage in its database.
-#[derive(Default)]
-pub(crate) struct DatabaseDamage {
-    /// The last entry of the latest snapshot that was taken despite damage.
-    pub(in crate::group::snapshots) in_snapshot: Option<LogIndex>,
-    /// The last entry of the latest restored snapshot. A check at or before this entry has read an earlier database.
-    restored_through: LogIndex,
-}
-
 impl<P: Ports> Group<P> {
     /// Whether the log must keep its entries, because a rebuild of the database may need them.
     pub(crate) fn has_damage_beyond_an_index(&self) -> bool {
@@ -41,7 +32,7 @@ impl<P: Ports> Group<P> {
 
     /// Handles the result of checking the whole database as of the entry at `index`.
     pub(crate) fn on_database_checked(&mut self, index: LogIndex, damage: Option<Damage>) {
-        if index > self.healing.database.restored_through {
+        if index > self.healing.restored_through {
             self.set_database_damage(damage);
         }
     }
@@ -50,10 +41,8 @@ impl<P: Ports> Group<P> {
         self.snapshots.snapshot_bytes = bytes;
         self.record_database_damage(None);
         self.snapshots.forget_failures_from_damage();
-        self.healing.database = DatabaseDamage {
-            restored_through: self.snapshots.snapshot_index,
-            ..DatabaseDamage::default()
-        };
+        self.healing.restored_through = self.snapshots.snapshot_index;
+        self.healing.damaged_copy = None;
     }
 
     fn set_database_damage(&mut self, damage: Option<Damage>) {
@@ -91,7 +80,7 @@ impl<P: Ports> Group<P> {
     /// Whether an intact snapshot, or a log that begins at entry 1, still has the state.
     pub(super) fn can_rebuild_database(&self) -> bool {
         !self.healing.is_damaged()
-            && self.healing.database.in_snapshot != Some(self.snapshots.snapshot_index)
+            && self.healing.damaged_copy != Some(self.snapshots.snapshot_index)
             && (self.snapshots.has_full_snapshot() || self.view.log_start() == LogIndex::ZERO)
     }
 

@@ -19,7 +19,7 @@
 //! - Only applied entries are removed, by an ordinary compaction. So a repair does not change how the node votes.
 //! - Without a state machine, the log is the only data, and is never compacted because of damage.
 
-pub(crate) mod database;
+mod database;
 pub(crate) mod watch;
 
 use std::time::{Duration, Instant};
@@ -41,7 +41,10 @@ const FOLLOWER_WAIT_TIME: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(crate) struct Healing {
     has_machine: bool,
-    pub(super) database: database::DatabaseDamage,
+    /// The last entry of the latest snapshot that was taken although the database is damaged.
+    pub(super) damaged_copy: Option<LogIndex>,
+    /// The last entry of the latest restored snapshot. A check at or before this entry has read an earlier database.
+    restored_through: LogIndex,
     log_through: Option<LogIndex>,
     snapshot: Option<LogIndex>,
     /// The substitute for the damaged snapshot, once it is written.
@@ -86,7 +89,7 @@ impl Healing {
         self.retry_at.is_some_and(|at| at <= now)
     }
 
-    pub(crate) fn is_damaged(&self) -> bool {
+    fn is_damaged(&self) -> bool {
         self.log_through.is_some() || self.snapshot.is_some()
     }
 

@@ -1,7 +1,7 @@
 //! What each node tells its peers about its part in comparisons.
 //!
-//! A [`ReplicaStatus`] is sent as [`COMPARISON_TAG`](super::COMPARISON_TAG) and a MessagePack map, so later versions can add fields. It is sent
-//! when it changes and once a second, so a lost frame does not matter.
+//! A [`ReplicaStatus`] is sent as [`COMPARISON_TAG`](super::COMPARISON_TAG) and a MessagePack map, so later versions can
+//! add fields. It is sent when it changes and once a second, so a lost frame does not matter.
 
 use bytes::Bytes;
 use raft_core::{LogIndex, NodeId};
@@ -45,7 +45,8 @@ pub(crate) struct ReplicaStatus {
     pub(crate) waits_at_variant: bool,
     /// Whether the sender has turned `compare_responses` off. Its fingerprint still has the part for the responses.
     pub(crate) ignores_responses: bool,
-    /// Whether the sender waits for its turn to [convert](crate::group::integrity::conversion) its database, or is converting it.
+    /// Whether the sender waits for its turn to [convert](crate::group::integrity::conversion) its database, or is
+    /// converting it.
     pub(crate) wants_conversion: bool,
 }
 
@@ -80,12 +81,11 @@ impl<P: Ports> Group<P> {
         own.is_in_minority = integrity.is_in_minority();
         own.is_damaged = integrity.has_damaged_database();
         own.wants_conversion = self.memory.wants_conversion() && !own.is_damaged;
+        own.ignores_responses = !self.view.config.compare_responses;
         own.waits_at_variant = applied.waits_at_variant && self.view.is_on_disk;
 
-        self.metrics
-            .node
-            .outvoted
-            .set(own.is_outvoted_or_halted.into());
+        let gauge = &self.metrics.node.outvoted;
+        gauge.set(own.is_outvoted_or_halted.into());
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) struct StatusReport {
     /// The last entry in the sender's log, which decides whose votes it can get.
     #[serde(skip)]
     pub(crate) last: Option<LogId>,
-    /// What the best voter had applied [`GroupView::max_lag`] ago, as far as the sender knows.
+    /// What the best voter had applied [`max_lag`](crate::group::GroupView::max_lag) ago, as far as the sender knows.
     #[serde(skip)]
     pub(crate) best: LogIndex,
     /// Whether the sender has damage that it has not repaired.

@@ -1,7 +1,7 @@
 //! What a node tells a peer that makes a report.
 //!
-//! The request is [`SUMMARY_TAG`] in a `Manage` frame. The answer is [`SUMMARY_TAG`] and a [`Summary`] in a `Managed` frame. Structs
-//! are encoded as MessagePack arrays, so the order of their fields must not change.
+//! The request is [`SUMMARY_TAG`] in a `Manage` frame. The answer is [`SUMMARY_TAG`] and a [`Summary`] in a `Managed`
+//! frame. Structs are encoded as MessagePack arrays, so the order of their fields must not change.
 //!
 //! Invariant: a decoded summary is safe to keep and to show. Its lists and texts are short, its texts have no control
 //! characters, and its URL cannot run a script.
