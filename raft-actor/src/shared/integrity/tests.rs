@@ -256,6 +256,7 @@ fn a_restart_forgets_the_kind_of_damage_but_not_the_check() {
         let applied = LATER;
         drop(integrity.record(Finding::Database { damage, applied }));
         assert_eq!(integrity.damage(), damage);
+        assert_eq!(integrity.has_damaged_database(), damage.is_some());
         assert_eq!(integrity.needs_database_check(), damage.is_some());
     }
 }
