@@ -259,6 +259,7 @@ impl<P: Ports> Group<P> {
             let why = format!("an operator has decided that node {trusted} is right");
             self.become_outvoted(index.min(applied), &why);
 
+            self.update_own_status();
             let can_rebuild = !self.ports.applied().waits_at_variant
                 || self.view.waits_at_removed_variant(self.view.id, trusted);
             self.record_finding(Finding::DeclaredWrong { index, can_rebuild });

@@ -503,6 +503,18 @@ async fn a_node_that_waits_at_a_variant_is_rebuilt_only_with_a_database_and_the_
 }
 
 #[actix::test]
+async fn an_outvoted_node_is_rebuilt_although_it_has_only_just_reached_a_removed_variant() {
+    let (mut node, [own, trusted, _]) = leader();
+    let group = node.group();
+    group.view.is_on_disk = true;
+    group.view.peers.get_mut(&trusted).unwrap().abilities = group.view.abilities();
+    group.become_outvoted(MARKER, "");
+    node.set_progress(|progress| progress.waits_at_variant = true);
+
+    assert!(follow(&mut node, MARKER, trusted, &[own]).is_rebuilding());
+}
+
+#[actix::test]
 async fn a_node_that_waits_at_a_variant_cannot_be_trusted() {
     let (mut node, ids) = leader();
     let own = status(&mut node, ids[2]);
