@@ -76,7 +76,7 @@ impl<P: Ports> Group<P> {
 
         if self.is_damaged()
             || self.snapshots.has_failed(view.now.instant)
-            || view.integrity.is_in_minority()
+            || !view.integrity.is_fit_to_lead()
             || view.has_wrong_clock(view.id)
         {
             unfit.push(view.id);

@@ -88,7 +88,7 @@ impl<P: Ports> Group<P> {
         SnapshotNeeds {
             are_checkpoints_paused: is_full_snapshot_in_use && self.view.is_on_disk,
             is_follower_waiting: self.healing.is_follower_waiting(now) && may_try_full,
-            must_check_database: self.has_damage_beyond_an_index()
+            must_check_database: self.view.integrity.has_damage_beyond_an_index()
                 || (is_check_due && may_try_full),
             is_operator_waiting: self.snapshots.shorten_target().is_some(),
         }

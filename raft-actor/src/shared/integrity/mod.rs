@@ -1,5 +1,5 @@
-//! [`Integrity`] decides how far a replica can be trusted: whether it serves, leads, votes in comparisons and gives
-//! snapshots.
+//! [`Integrity`] decides how far this node's state can be trusted: whether the node serves it, leads, votes in comparisons
+//! and gives snapshots.
 //!
 //! The detectors report each [`Finding`], and get back the [`notes`] to store. Everyone else only asks. The group has the
 //! value that changes the notes. The applier has a second one, which adopts those notes, and in turn tells the group
@@ -74,6 +74,11 @@ impl Integrity {
     /// over at once.
     pub(crate) fn serves(&self) -> bool {
         self.distrust().is_none()
+    }
+
+    /// Whether the node's priority counts. A leader must be able to send its followers the majority's state.
+    pub(crate) fn is_fit_to_lead(&self) -> bool {
+        !self.is_in_minority() && !self.has_damaged_database()
     }
 
     /// Whether the node takes and sends snapshots, and lets an operator read its state. A minority can be right.
@@ -193,6 +198,11 @@ impl Integrity {
 
     pub(crate) fn has_damaged_database(&self) -> bool {
         self.damage.is_some()
+    }
+
+    /// The log must then keep its entries, because a rebuild of the database may need them.
+    pub(crate) fn has_damage_beyond_an_index(&self) -> bool {
+        self.damage.is_some_and(|damage| damage > Damage::Index)
     }
 
     /// Whether this process or an earlier one has found damage, and the database has not passed a check since.

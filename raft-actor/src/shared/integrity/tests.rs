@@ -100,6 +100,7 @@ fn outvoting_comes_before_a_doubt_and_a_doubt_before_the_minority() {
     assert_eq!(with(&all).distrust(), Some(Distrust::OutvotedOrHalted));
     assert_eq!(with(&all[..3]).distrust(), Some(Distrust::InDoubt));
     assert_eq!(with(&all[..2]).distrust(), Some(Distrust::InMinority));
+    assert!(!with(&all[..2]).is_fit_to_lead());
 }
 
 #[test]
@@ -252,11 +253,16 @@ fn a_restart_forgets_the_kind_of_damage_but_not_the_check() {
     let mut integrity = with(&[DAMAGED]);
     assert!(integrity.needs_database_check() && integrity.damage().is_none());
 
-    for damage in [Some(Damage::Page), None] {
+    for damage in [Some(Damage::Index), Some(Damage::Page), None] {
         let applied = LATER;
         drop(integrity.record(Finding::Database { damage, applied }));
         assert_eq!(integrity.damage(), damage);
         assert_eq!(integrity.has_damaged_database(), damage.is_some());
+        assert_eq!(
+            integrity.has_damage_beyond_an_index(),
+            damage == Some(Damage::Page)
+        );
+        assert_eq!(integrity.is_fit_to_lead(), damage.is_none());
         assert_eq!(integrity.needs_database_check(), damage.is_some());
     }
 }

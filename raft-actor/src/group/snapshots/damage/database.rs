@@ -16,12 +16,6 @@ use crate::machine::fingerprint::Parts;
 use crate::shared::integrity::Finding;
 
 impl<P: Ports> Group<P> {
-    /// Whether the log must keep its entries, because a rebuild of the database may need them.
-    pub(crate) fn has_damage_beyond_an_index(&self) -> bool {
-        let damage = self.view.integrity.damage();
-        damage.is_some_and(|damage| damage > Damage::Index)
-    }
-
     /// Handles damage that the applier has reported.
     pub(crate) fn on_database_damaged(&mut self, damage: Damage) {
         // A wrong index can look like a malformed page to a query, so the result of a whole check is more exact.

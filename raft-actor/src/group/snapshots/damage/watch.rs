@@ -153,7 +153,7 @@ impl<P: Ports> Group<P> {
             can_heal,
             can_be_replaced,
             is_in_database,
-            is_in_index: is_in_database && !self.has_damage_beyond_an_index(),
+            is_in_index: is_in_database && !self.view.integrity.has_damage_beyond_an_index(),
             can_rebuild: is_in_database && self.can_rebuild_database(),
         }
     }
