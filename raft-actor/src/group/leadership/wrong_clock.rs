@@ -68,10 +68,14 @@ impl WrongClocks {
         let mut wrong: BTreeSet<_> = peers
             .filter(|id| is_contradicted(*id, MEASURING_ERROR_MS))
             .collect();
-        if !is_contradicted(view.id, 0) {
+
+        if is_contradicted(view.id, 0) {
+            let since = *self.own_since.get_or_insert(now);
+            if now >= since + MIN_DIFFERENCE_TIME {
+                wrong.insert(view.id);
+            }
+        } else {
             self.own_since = None;
-        } else if now >= *self.own_since.get_or_insert(now) + MIN_DIFFERENCE_TIME {
-            wrong.insert(view.id);
         }
         view.serving.wrong_clocks = wrong;
     }

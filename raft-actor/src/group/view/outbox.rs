@@ -14,6 +14,7 @@ pub(crate) struct PendingOutput {
     /// Commit index notifications that are delayed until the current event has been handled, or until the next entries
     /// are sent if more are expected soon.
     pub(crate) delayed: Vec<(NodeId, OpenMessage)>,
+    /// Whether members were added or removed, so that the labels must be published again.
     pub(crate) have_peers_changed: bool,
     /// The last entry of a peer's snapshot that this node has just accepted.
     pub(crate) accepted_snapshot: Option<LogIndex>,

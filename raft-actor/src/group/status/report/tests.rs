@@ -89,26 +89,13 @@ async fn only_one_report_waits_for_a_silent_peer() {
 async fn the_time_without_progress_survives_a_new_connection_but_not_a_restart_of_the_peer() {
     let mut node = node_with_an_offline_peer();
     let group = node.group();
-    group
-        .view
-        .peers
-        .get_mut(&ONLINE)
-        .unwrap()
-        .record
-        .record_start(1);
+    let peer = group.view.peers.get_mut(&ONLINE).unwrap();
+    peer.record.record_start(1);
     group.record_progress(ONLINE, &StatusReport::default());
 
+    let record = &mut group.view.peers.get_mut(&ONLINE).unwrap().record;
     for (starts, is_kept) in [(1, true), (2, false)] {
-        group
-            .view
-            .peers
-            .get_mut(&ONLINE)
-            .unwrap()
-            .record
-            .record_start(starts);
-        assert_eq!(
-            group.view.peers[&ONLINE].record.replication.is_some(),
-            is_kept
-        );
+        record.record_start(starts);
+        assert_eq!(record.replication.is_some(), is_kept);
     }
 }

@@ -31,8 +31,12 @@ pub(crate) const MAX_REASON_BYTES: usize = 200;
 impl<P: Ports> Group<P> {
     /// Sends a frame to a peer. Returns `false` if this is not possible at the moment.
     pub(crate) fn send_frame(&mut self, to: NodeId, frame: Frame) -> bool {
-        let peer = self.view.peers.get(&to).filter(|peer| peer.connected);
-        peer.is_some_and(|peer| self.ports.send(&peer.link, frame, Urgency::Batched).is_ok())
+        match self.view.peers.get(&to) {
+            Some(peer) if peer.connected => {
+                self.ports.send(&peer.link, frame, Urgency::Batched).is_ok()
+            }
+            _ => false,
+        }
     }
 
     /// Sends data that begins with its tag.
