@@ -246,7 +246,7 @@ const SCENARIOS: &[Scenario] = &[
         status(&mut it.node, it.ids[2]).is_outvoted_or_halted = true;
         it.conclude(MARKER, [1, 1, 0]);
     }),
-    ("compared with nobody", |it| it.conclude(MARKER, [1, 0, 0])),
+    ("compared with no peer", |it| it.conclude(MARKER, [1, 0, 0])),
     ("in the minority", |it| it.conclude(MARKER, [2, 1, 1])),
     ("in the majority", |it| it.conclude(MARKER, [1, 1, 2])),
     ("tie", |it| it.conclude(MARKER, [1, 2, 3])),
